@@ -13,6 +13,7 @@ from postroom.stores.sqlite import SqliteStore
 from postroom.testing.conformance.stage import Run
 from postroom.testing.conformance.store_suite import StoreSuite
 from tests.stores.backlog_ages import BacklogAgeTests
+from tests.stores.concurrent_prunes import ConcurrentPruneTests
 from tests.stores.listing import ListTests
 from tests.stores.replay_marks import ReplayMarkTests
 from tests.stores.resolved_dead_rows import IdleDeadRowTests, ResolvedDeadRowTests
@@ -21,6 +22,7 @@ from tests.stores.several_waiters import SeveralWaiterTests
 
 class TestSqliteStore(
     BacklogAgeTests,
+    ConcurrentPruneTests,
     ListTests,
     ReplayMarkTests,
     ResolvedDeadRowTests,

@@ -9,11 +9,12 @@ from postroom._internal.external import Replicating, ReplicationStatus, is_exter
 from postroom._internal.optional import Abilities
 from postroom.broker import Broker
 from postroom.checks.finding import Finding, from_driver
+from postroom.desk import longer_retentions
 from postroom.drivers import file_of
 from postroom.message import State
 from postroom.route import Routes
 from postroom.settings import Retention
-from postroom.store import Query, Store
+from postroom.store import InboxStatus, Query, Store
 from postroom.stores.ddl import LATEST
 from postroom.stores.sql.migrations import ALEMBIC_GUIDE
 from postroom.stores.sql.store import SqlStore
@@ -23,6 +24,8 @@ _MIN_FREE_BYTES = 16 * 2**20
 _MAX_LAG_BYTES = 2**30
 """The size of unconfirmed write-ahead log from which a replication slot is reported."""
 _MAX_SKEW = timedelta(seconds=5)
+_PRUNE_DELAY = timedelta(days=1)
+"""How long old inbox ids may wait for the hourly prune."""
 
 _WITHOUT = {
     "failures": "failed attempts are not recorded",
@@ -84,6 +87,40 @@ async def unpruned(store: Store, retention: Retention) -> Finding | None:
                 fix="run `postroom prune` once a day, or set automatic = true under [retention]",
             )
     return None
+
+
+async def unpruned_inboxes(store: Store, retention: Retention) -> AsyncIterator[Finding]:
+    """Warn of the inboxes with ids that a prune should have deleted some time ago."""
+    if not isinstance(store, SqlStore):
+        return
+    # A scheduled `postroom prune` may be as late as `unpruned` allows for sent messages.
+    delay = _PRUNE_DELAY if retention.automatic else max(2 * _PRUNE_DELAY, retention.sent)
+    now = await store.now()
+    overdue = await _prunable_at(store, now - delay, retention.inbox)
+    longer = await longer_retentions(store, overdue, than=retention.inbox)
+    for consumer, inbox in overdue.items():
+        period = longer.get(consumer, retention.inbox)
+        if consumer in longer and consumer not in await _prunable_at(store, now - delay, period):
+            continue
+        fix = "run `postroom prune` on its database once a day"
+        if retention.automatic:
+            fix += ", or look for `pruning` in the log of that database's relay"
+        else:
+            fix += ", or set automatic = true under [retention]"
+        yield Finding(
+            about="retention.inbox",
+            problem=f"the oldest inbox id of {consumer} is {span(now - inbox.first_at)} old, but "
+            f"the retention is {span(period)}: the inbox is not pruned, and the table grows",
+            fix=fix,
+            severity="warning",
+        )
+
+
+async def _prunable_at(
+    store: SqlStore, moment: datetime, period: timedelta
+) -> dict[str, InboxStatus]:
+    inboxes = await store.inboxes_at(moment, window=period)
+    return {inbox.consumer: inbox for inbox in inboxes if inbox.old_before is not None}
 
 
 async def server_findings(store: object, about: str = "store") -> AsyncIterator[Finding]:

@@ -4,6 +4,7 @@ import pytest
 
 from postroom.testing.conformance.store_suite import StoreSuite
 from tests.stores.backlog_ages import BacklogAgeTests
+from tests.stores.concurrent_prunes import ConcurrentPruneTests
 from tests.stores.listing import ListTests
 from tests.stores.mysql.fixtures import SERVERS, Hooks
 from tests.stores.replay_marks import ReplayMarkTests
@@ -15,6 +16,7 @@ from tests.support.mysql import database
 class TestMysqlStore(
     Hooks,
     BacklogAgeTests,
+    ConcurrentPruneTests,
     ListTests,
     ReplayMarkTests,
     ResolvedDeadRowTests,

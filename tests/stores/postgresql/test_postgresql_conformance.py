@@ -15,6 +15,7 @@ from postroom.stores.postgresql import PostgresqlStore
 from postroom.testing.conformance.stage import Run
 from postroom.testing.conformance.store_suite import StoreSuite
 from tests.stores.backlog_ages import BacklogAgeTests
+from tests.stores.concurrent_prunes import ConcurrentPruneTests
 from tests.stores.listing import ListTests
 from tests.stores.postgresql.fixtures import drop, run, unhurried
 from tests.stores.replay_marks import ReplayMarkTests
@@ -52,6 +53,7 @@ def empty_schema():
 
 class TestPostgresqlStore(
     BacklogAgeTests,
+    ConcurrentPruneTests,
     ListTests,
     ReplayMarkTests,
     ResolvedDeadRowTests,

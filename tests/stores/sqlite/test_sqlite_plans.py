@@ -123,10 +123,7 @@ PLANS = {
         "COVERING INDEX postroom_inbox_handled",
         "COVERING INDEX postroom_inbox_handled (consumer>?)",
     ],
-    "old-before": [
-        "COVERING INDEX postroom_inbox_handled (consumer=?)",
-        "COVERING INDEX postroom_inbox_handled (consumer=? AND handled_at<?)",
-    ],
+    "old-before": ["COVERING INDEX postroom_inbox_handled (consumer=? AND handled_at<?)"] * 2,
     "count-inbox-before": ["COVERING INDEX postroom_inbox_handled (consumer=? AND handled_at<?)"],
     "prune-inbox": [
         "PRIMARY KEY (consumer=? AND message_key=?)",

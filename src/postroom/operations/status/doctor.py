@@ -231,6 +231,8 @@ class Checker:
         store, retention = database.store, self._postroom.settings.retention
         yield await store_checks.old_dead(store, retention, pruned_before=self._pruned_before())
         yield await store_checks.unpruned(store, retention)
+        async for finding in store_checks.unpruned_inboxes(store, retention):
+            yield finding
 
     def _pruned_before(self, consumers: Sequence[Consumer] = ()) -> datetime | None:
         """Return the latest cutoff for these consumers or, as the replay guards do, for any."""

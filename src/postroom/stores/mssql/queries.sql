@@ -819,12 +819,12 @@ select iif(object_id(N'postroom_unique', N'U') is null, 0, 1)
 
 -- name: find-prune-claims
 -- Waiting for a claim that is being renewed could deadlock with its transaction.
-select top (:limit) digest from postroom_unique with (index(by_time), {skip-locked})
-where expires_at <= {now} order by expires_at;
+select top (:limit) expires_at, digest from postroom_unique with (index(by_time), {skip-locked})
+where expires_at >= :after and expires_at <= {now} order by expires_at;
 
 -- name: prune-claims
 -- The search has locked only the entries of its index.
-delete held from openjson(:found) with (digest varchar(64) '$[0]') as old
+delete held from openjson(:found) with (digest varchar(64) '$[1]') as old
 join postroom_unique as held with (forceseek, index(postroom_unique_pk), {skip-locked})
     on held.digest = convert(binary(32), old.digest, 2)
 where held.expires_at <= {now};
@@ -835,11 +835,11 @@ select iif(object_id(N'postroom_debounce', N'U') is null, 0, 1)
     * has_perms_by_name(N'postroom_debounce', N'OBJECT', N'DELETE');
 
 -- name: find-prune-debounces
-select top (:limit) digest from postroom_debounce with (index(by_time), {skip-locked})
-where expires_at <= {now} order by expires_at;
+select top (:limit) expires_at, digest from postroom_debounce with (index(by_time), {skip-locked})
+where expires_at >= :after and expires_at <= {now} order by expires_at;
 
 -- name: prune-debounces
-delete held from openjson(:found) with (digest varchar(64) '$[0]') as old
+delete held from openjson(:found) with (digest varchar(64) '$[1]') as old
 join postroom_debounce as held with (forceseek, index(postroom_debounce_pk), {skip-locked})
     on held.digest = convert(binary(32), old.digest, 2)
 where held.expires_at <= {now};
@@ -852,19 +852,20 @@ insert into postroom_failure (failed_at, attempt, message_key, route, outcome, e
 values (:failed_at, :attempt, :message_key, :route, :outcome, :error);
 
 -- name: delete-failures
-delete failure from openjson(:found) with (number bigint '$[0]') as old
+delete failure from openjson(:found) with (number bigint '$[1]') as old
 join postroom_failure as failure with (forceseek, index(postroom_failure_pk), rowlock)
     on failure.number = old.number;
 
 -- name: find-trim-failures
-select number from postroom_failure where message_key = :message_key and route = :route
+select failed_at, number from postroom_failure where message_key = :message_key and route = :route
 order by number desc offset :kept rows;
 
 -- name: trim-failures
 {delete-failures};
 
 -- name: find-prune-failures
-select top (:limit) number from postroom_failure where failed_at < :before order by failed_at;
+select top (:limit) failed_at, number from postroom_failure
+where failed_at >= :after and failed_at < :before order by failed_at;
 
 -- name: prune-failures
 {delete-failures};

@@ -764,22 +764,24 @@ select 1;
 
 -- name: find-prune-claims
 -- Waiting for a claim that is being renewed could deadlock with its transaction.
-select digest from postroom_unique force index (by_time) where expires_at <= {now}
+select expires_at, digest from postroom_unique force index (by_time)
+where expires_at >= :after and expires_at <= {now}
 order by expires_at limit :limit for update skip locked;
 
 -- name: prune-claims
-delete claim from json_table(:found, '$[*]' columns (digest char(64) path '$[0]')) as old
+delete claim from json_table(:found, '$[*]' columns (digest char(64) path '$[1]')) as old
 straight_join postroom_unique as claim force index (primary) on claim.digest = unhex(old.digest);
 
 -- name: may-prune-debounces
 {table-named} = 'postroom_debounce';
 
 -- name: find-prune-debounces
-select digest from postroom_debounce force index (by_time) where expires_at <= {now}
+select expires_at, digest from postroom_debounce force index (by_time)
+where expires_at >= :after and expires_at <= {now}
 order by expires_at limit :limit for update skip locked;
 
 -- name: prune-debounces
-delete claim from json_table(:found, '$[*]' columns (digest char(64) path '$[0]')) as old
+delete claim from json_table(:found, '$[*]' columns (digest char(64) path '$[1]')) as old
 straight_join postroom_debounce as claim force index (primary) on claim.digest = unhex(old.digest);
 
 -- name: may-prune-failures
@@ -790,31 +792,34 @@ insert into postroom_failure (failed_at, attempt, message_key, route, outcome, e
 values (:failed_at, :attempt, :message_key, :route, :outcome, :error);
 
 -- name: delete-failures
-delete failure from json_table(:found, '$[*]' columns (number bigint path '$[0]')) as old
+delete failure from json_table(:found, '$[*]' columns (number bigint path '$[1]')) as old
 straight_join postroom_failure as failure force index (primary) on failure.number = old.number;
 
 -- name: find-trim-failures
-select number from postroom_failure force index (by_message)
+select failed_at, number from postroom_failure force index (by_message)
 where message_key = :message_key and route = :route order by number desc limit 1000 offset :kept;
 
 -- name: trim-failures
 {delete-failures};
 
 -- name: find-prune-failures
-select number from postroom_failure where failed_at < :before order by failed_at limit :limit;
+select failed_at, number from postroom_failure
+where failed_at >= :after and failed_at < :before order by failed_at limit :limit;
 
 -- name: prune-failures
 {delete-failures};
 
 -- name: find-prune-sent
+-- A locked row is found without its seq, so that it is kept but does not shorten the batch.
 select old.settled_at, entry.seq
 from (
     select settled_at, seq from postroom_outbox force index (by_state)
     where state = 'sent' and settled_at >= :after and settled_at < :before
     order by settled_at limit :limit
 ) as old
-straight_join postroom_outbox as entry force index (by_seq) on entry.seq = old.seq
-where entry.state = 'sent' order by old.settled_at
+left join postroom_outbox as entry force index (by_seq)
+    on entry.seq = old.seq and entry.state = 'sent'
+order by old.settled_at
 for update skip locked;
 
 -- name: prune-sent

@@ -6,7 +6,7 @@ from postroom.stores.polling import transaction
 from postroom.stores.polling.actions import StepwiseActions
 from postroom.stores.polling.pool import Pool
 from postroom.stores.polling.server import Mode
-from postroom.stores.sql.dialect import Procedure, Transaction
+from postroom.stores.sql.dialect import Batch, Procedure, Transaction
 from postroom.stores.sql.queries import Migration
 
 T = TypeVar("T")
@@ -39,8 +39,8 @@ class PollingDialect(StepwiseActions):
 
     async def delete_old(
         self, tx: Transaction, query: str, *, after: int, **values: object
-    ) -> tuple[int, int]:
-        """Delete one batch; return the count, and the time of the last row found for it."""
+    ) -> Batch:
+        """Delete one batch; the first column of its `find-` query is the time."""
         own = cast("transaction.Transaction", tx)
-        count, found = await own.find_and_change(query, after=after, **values)
-        return count, found[-1][0] if found else after
+        deleted, rows = await own.find_and_change(query, after=after, **values)
+        return Batch(deleted=deleted, found=len(rows), last=rows[-1][0] if rows else after)

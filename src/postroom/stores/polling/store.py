@@ -15,12 +15,13 @@ from postroom._internal.clock import (
     from_micros,
     to_micros,
 )
+from postroom._internal.store_extensions import IDLE_INTERVALS
 from postroom.abilities.finding_work import PendingWork
 from postroom.lane import Lane
 from postroom.message import Entry
 from postroom.outcome import Settled
 from postroom.statement import Executor, Statement
-from postroom.store import Addressed, InboxStatus, Query, StoreFeatures, Swept, inbox_route
+from postroom.store import Addressed, Query, StoreFeatures, Swept, inbox_route
 from postroom.stores.actions import Action
 from postroom.stores.passwords import Password
 from postroom.stores.polling import reading, settling, steps, sweeping
@@ -282,11 +283,18 @@ class PollingStore(ServerStore):
 
     # Methods for operators
 
-    async def inboxes(self, *, window: timedelta) -> Sequence[InboxStatus]:
-        """Return the consumers that have inbox rows, by name; fast for any table size."""
-        return await self._dialect.read(
-            lambda tx: admin.inboxes(tx, window, _old_before), admin=True
-        )
+    @staticmethod
+    async def _old_before(
+        tx: dialect.Transaction, consumer: str, until: int, step: int
+    ) -> int | None:
+        """Step back through the inbox; these servers use no index for that in a recursive query."""
+        before = until
+        moment: int | None = None
+        for _ in range(IDLE_INTERVALS + 1):
+            if (moment := await tx.value("last-before", consumer=consumer, before=before)) is None:
+                break
+            before = moment - step
+        return moment
 
     async def _apply(
         self, action: Action, query: Query, *, limit: int, actor: str, dry_run: bool
@@ -308,17 +316,6 @@ class PollingStore(ServerStore):
 
     def _now(self) -> int | None:
         return None if self._clock is None else to_micros(self._clock.now())
-
-
-async def _old_before(tx: dialect.Transaction, consumer: str, step: int, count: int) -> int | None:
-    """Step back through the inbox; these servers use no index for that in a recursive query."""
-    before = 2**63 - 1
-    moment: int | None = None
-    for _ in range(count + 1):
-        if (moment := await tx.value("last-before", consumer=consumer, before=before)) is None:
-            break
-        before = moment - step
-    return moment
 
 
 def _fitting(row: Values) -> Values:

@@ -8,7 +8,7 @@ from postroom.stores.actions import set_back
 from postroom.stores.postgresql import schema
 from postroom.stores.postgresql.database import Database
 from postroom.stores.postgresql.names import Names
-from postroom.stores.sql.dialect import Match, Procedure, Transaction
+from postroom.stores.sql.dialect import Batch, Match, Procedure, Transaction
 from postroom.stores.sql.queries import Migration
 
 T = TypeVar("T")
@@ -70,7 +70,7 @@ class PostgresqlDialect:
 
     async def delete_old(
         self, tx: Transaction, query: str, *, after: int, **values: object
-    ) -> tuple[int, int]:
-        """Delete one batch; return the count and the time of the last deleted row."""
-        ((count, last),) = await tx.rows(query, after=after, **values)
-        return count, after if last is None else last
+    ) -> Batch:
+        """Delete one batch."""
+        ((deleted, found, last),) = await tx.rows(query, after=after, **values)
+        return Batch(deleted=deleted, found=found, last=after if last is None else last)

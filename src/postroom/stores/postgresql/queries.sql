@@ -1097,10 +1097,15 @@ from pg_class where oid = to_regclass('postroom_unique');
 
 -- name: prune-claims
 -- Waiting for a claim that is being renewed could deadlock with its transaction.
-delete from postroom_unique where digest = any (array(
-    select digest from postroom_unique where expires_at <= (select {now})
+with old as materialized (
+    select digest, expires_at from postroom_unique
+    where expires_at >= :after and expires_at <= (select {now})
     order by expires_at limit :limit for update skip locked
-));
+),
+gone as (
+    delete from postroom_unique where digest = any (array(select digest from old)) returning 1
+)
+select (select count(*) from gone), count(*), max(expires_at) from old;
 
 -- name: may-prune-debounces
 select has_table_privilege(oid, 'select') and has_table_privilege(oid, 'update')
@@ -1108,10 +1113,15 @@ select has_table_privilege(oid, 'select') and has_table_privilege(oid, 'update')
 from pg_class where oid = to_regclass('postroom_debounce');
 
 -- name: prune-debounces
-delete from postroom_debounce where digest = any (array(
-    select digest from postroom_debounce where expires_at <= (select {now})
+with old as materialized (
+    select digest, expires_at from postroom_debounce
+    where expires_at >= :after and expires_at <= (select {now})
     order by expires_at limit :limit for update skip locked
-));
+),
+gone as (
+    delete from postroom_debounce where digest = any (array(select digest from old)) returning 1
+)
+select (select count(*) from gone), count(*), max(expires_at) from old;
 
 -- name: may-prune-failures
 -- A role from before this table must still be able to prune the others.
@@ -1140,9 +1150,14 @@ delete from postroom_failure where number = any (array(
 ));
 
 -- name: prune-failures
-delete from postroom_failure where number = any (array(
-    select number from postroom_failure where failed_at < :before order by failed_at limit :limit
-));
+with old as materialized (
+    select number, failed_at from postroom_failure
+    where failed_at >= :after and failed_at < :before order by failed_at limit :limit
+),
+gone as (
+    delete from postroom_failure where number = any (array(select number from old)) returning 1
+)
+select (select count(*) from gone), count(*), max(failed_at) from old;
 
 -- name: lock-lanes
 select count(*) from (
@@ -1254,7 +1269,7 @@ with old as materialized (
 gone as (
     delete from postroom_outbox where seq = any (array(select seq from old)) returning 1
 )
-select (select count(*) from gone), (select max(settled_at) from old);
+select (select count(*) from gone), count(*), max(settled_at) from old;
 
 -- name: prune-inbox
 with old as materialized (
@@ -1265,7 +1280,7 @@ with old as materialized (
 gone as (
     delete from postroom_inbox where ctid = any (array(select ctid from old)) returning 1
 )
-select (select count(*) from gone), (select max(handled_at) from old);
+select (select count(*) from gone), count(*), max(handled_at) from old;
 
 -- name: prune-starts
 with old as materialized (
@@ -1276,7 +1291,7 @@ with old as materialized (
 gone as (
     delete from postroom_start where ctid = any (array(select ctid from old)) returning 1
 )
-select (select count(*) from gone), (select max(started_at) from old);
+select (select count(*) from gone), count(*), max(started_at) from old;
 
 -- name: not-gapless
 not gapless;
@@ -1290,7 +1305,7 @@ with old as materialized (
 gone as (
     delete from postroom_version where ctid = any (array(select ctid from old)) returning 1
 )
-select (select count(*) from gone), (select max(changed_at) from old);
+select (select count(*) from gone), count(*), max(changed_at) from old;
 
 -- name: record
 insert into postroom_audit (at, actor, action, detail, count)

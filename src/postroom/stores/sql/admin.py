@@ -8,7 +8,6 @@ from typing import Any
 from postroom._internal.browsing import Participants
 from postroom._internal.clock import nearest_moment
 from postroom._internal.reserved_rows import worker_named_by
-from postroom._internal.store_extensions import IDLE_INTERVALS
 from postroom._internal.type_spellings import TypeSpellings
 from postroom.lane import LANES
 from postroom.message import Entry, State
@@ -105,21 +104,17 @@ def _earliest(rows: Iterable[tuple[str, object]]) -> dict[str, datetime]:
     return {route: nearest_moment(stored) for route, stored in found.items()}
 
 
-async def _old_before(tx: Transaction, consumer: str, step: int, steps: int) -> int | None:
-    moment: int | None = await tx.value("old-before", consumer=consumer, step=step, steps=steps)
-    return moment
-
-
 async def inboxes(
     tx: Transaction,
     window: timedelta,
-    old_before: Callable[[Transaction, str, int, int], Awaitable[int | None]] = _old_before,
+    until: int,
+    old_before: Callable[[Transaction, str, int, int], Awaitable[int | None]],
 ) -> list[InboxStatus]:
     """Return the status of each consumer's inbox, sorted by name."""
     found = []
     relays = await _relays(tx)
     for consumer, first, last in await tx.rows("inboxes"):
-        expired = await old_before(tx, consumer, idle_interval(window), IDLE_INTERVALS)
+        expired = await old_before(tx, consumer, until, idle_interval(window))
         found.append(inbox_status(consumer, (first, last, expired), relays))
     return found
 

@@ -29,6 +29,16 @@ from postroom.stores.sql.queries import Migration
 T = TypeVar("T")
 
 
+class Batch(NamedTuple):
+    """The result of one `prune-` query."""
+
+    deleted: int
+    found: int
+    """The old rows that its search found, with those that another transaction then took."""
+    last: int
+    """A time at which the next search can start without missing a row."""
+
+
 class Transaction(Protocol):
     """Runs the named queries of `queries.sql` in one open transaction.
 
@@ -140,6 +150,6 @@ class Dialect(Protocol):
 
     async def delete_old(
         self, tx: Transaction, query: str, *, after: int, **values: object
-    ) -> tuple[int, int]:
-        """Run a `prune-` query; return the count, and `after` for the next batch."""
+    ) -> Batch:
+        """Run a `prune-` query on the rows whose time is `after` or later."""
         ...

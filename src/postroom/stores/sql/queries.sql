@@ -361,10 +361,13 @@ select
 from named where consumer is not null order by consumer;
 
 -- name: old-before
--- Steps back from the newest row, each time to the next row that is at least :step older.
+-- Steps back from the newest row before :until, each time to the next that is at least :step older.
 with recursive back (moment, steps) as (
     select
-        (select max(handled_at) from postroom_inbox where consumer = :consumer),
+        (
+            select max(handled_at) from postroom_inbox
+            where consumer = :consumer and handled_at < :until
+        ),
         cast(:steps as integer)
     union all
     select

@@ -1,6 +1,7 @@
 """Delete rows that are past their retention period, in small batches."""
 
-from collections.abc import Sequence
+from collections import Counter
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, replace
 from datetime import datetime
 from typing import NamedTuple
@@ -17,12 +18,15 @@ _PRUNE_CLAIMS = ("prune-claims", "prune-debounces")
 
 
 class _Deletion(NamedTuple):
-    """The old start counts or key versions of one consumer, or of all for `_ALL_CONSUMERS`."""
+    """A `prune-` query with its values, and the time of the rows at which it continues."""
 
     query: str
-    consumer: str
-    before: datetime
+    values: Mapping[str, object]
     after: int = _START
+
+
+_Group = Sequence[_Deletion]
+"""Deletions that run one after another, and share the limit of a step."""
 
 
 @dataclass(slots=True)
@@ -35,11 +39,9 @@ class Progress:
 
     sent: int = 0
     inbox: int = 0
-    sent_after: int = _START
-    inbox_after: int = _START
-    inboxes: Sequence[tuple[str, datetime]] | None = None
-    """The consumers left to prune, with their cutoffs; None before the first step."""
-    deletions: Sequence[_Deletion] = ()
+    groups: Sequence[_Group] | None = None
+    """The unfinished deletions, except those of claims; None before the first step."""
+    claims: Sequence[_Group] = ()
     record: int | None = None
     """The number of the prune's audit record."""
     done: bool = False
@@ -65,40 +67,16 @@ async def step(
     progress = replace(previous)
     if limit <= 0:
         return replace(progress, done=True)
-    sent = inbox = 0
-    if cutoffs.sent_before is not None:
-        sent, progress.sent_after = await dialect.delete_old(
-            tx,
-            "prune-sent",
-            after=progress.sent_after,
-            before=micros(cutoffs.sent_before),
-            horizon=cutoffs.horizon,
-            limit=limit,
-        )
-    if progress.inboxes is None:
-        progress.inboxes = await _inboxes(tx, cutoffs)
-        progress.deletions = [
-            _Deletion(query, consumer, before)
-            for consumer, before in cutoffs.inboxes([_ALL_CONSUMERS])
-            for query in ("prune-starts", "prune-versions")
-        ]
-    while progress.inboxes and (room := limit - sent - inbox):
-        consumer, before = progress.inboxes[0]
-        deleted, progress.inbox_after = await dialect.delete_old(
-            tx,
-            "prune-inbox",
-            after=progress.inbox_after,
-            consumer=consumer,
-            before=micros(before),
-            limit=room,
-        )
-        inbox += deleted
-        if deleted < room:
-            progress.inboxes, progress.inbox_after = progress.inboxes[1:], _START
-    versions, progress.deletions = await _delete(tx, dialect, progress.deletions, limit)
-    failures = await delete_failures(tx, cutoffs.sent_before, limit)
+    if progress.groups is None:
+        progress.groups = await _groups(tx, cutoffs)
+        progress.claims = await _claims(tx)
+    deleted: Counter[str] = Counter()
+    progress.groups = [
+        await _delete(tx, dialect, group, limit, deleted) for group in progress.groups
+    ]
+    sent, inbox = deleted["prune-sent"], deleted["prune-inbox"]
     # Versions are not counted, but they stop duplicates too, so the guards need their cutoff.
-    if sent + inbox + versions and progress.record is None:
+    if sent + inbox + deleted["prune-versions"] and progress.record is None:
         detail = cutoffs.record.detail
         progress.record = await record(tx, "prune", cutoffs.actor, detail, sent + inbox)
     elif sent + inbox:
@@ -106,50 +84,72 @@ async def step(
     progress.sent += sent
     progress.inbox += inbox
     # Last, because puts wait for these rows until the commit.
-    claims = max([await _delete_claims(tx, query, limit) for query in _PRUNE_CLAIMS])
-    progress.done = max(sent + inbox, failures, claims) < limit and not progress.deletions
+    progress.claims = [await _delete_claims(tx, dialect, group, limit) for group in progress.claims]
+    progress.done = not any(progress.groups) and not any(progress.claims)
     return progress
 
 
-async def delete_failures(tx: Transaction, before: datetime | None, limit: int) -> int:
-    """Delete at most `limit` old records of failed attempts; return how many."""
+async def of_failures(tx: Transaction, before: datetime) -> Progress:
+    """Return the start of a prune that deletes only the records of failed attempts."""
+    return Progress(groups=[await _failures(tx, before)])
+
+
+async def _groups(tx: Transaction, cutoffs: Cutoffs) -> Sequence[_Group]:
+    messages: list[_Deletion] = []
+    if cutoffs.sent_before is not None:
+        values = {"before": micros(cutoffs.sent_before), "horizon": cutoffs.horizon}
+        messages.append(_Deletion("prune-sent", values))
+    for consumer, before in await _inboxes(tx, cutoffs):
+        messages.append(_Deletion("prune-inbox", {"consumer": consumer, "before": micros(before)}))
+    starts_and_versions: list[_Deletion] = []
+    for consumer, before in cutoffs.inboxes([_ALL_CONSUMERS]):
+        all_consumers = int(consumer == _ALL_CONSUMERS)
+        scope = {"consumer": consumer, "all_consumers": all_consumers, "before": micros(before)}
+        starts_and_versions.append(_Deletion("prune-starts", scope))
+        starts_and_versions.append(_Deletion("prune-versions", scope))
+    return [messages, starts_and_versions, await _failures(tx, cutoffs.sent_before)]
+
+
+async def _failures(tx: Transaction, before: datetime | None) -> _Group:
     if before is None or not await tx.value("may-prune-failures"):
-        return 0
-    return await tx.change("prune-failures", before=micros(before), limit=limit)
+        return ()
+    return [_Deletion("prune-failures", {"before": micros(before)})]
 
 
-async def _delete_claims(tx: Transaction, query: str, limit: int) -> int:
-    """Delete at most `limit` expired claims of unique puts; none without their table or grants."""
-    if not await tx.value(f"may-{query}"):
-        return 0
+async def _claims(tx: Transaction) -> Sequence[_Group]:
+    """Return the deletions of expired claims; none without their table or grants."""
+    return [[_Deletion(query, {})] for query in _PRUNE_CLAIMS if await tx.value(f"may-{query}")]
+
+
+async def _delete_claims(tx: Transaction, dialect: Dialect, group: _Group, limit: int) -> _Group:
     try:
-        return await tx.change(query, limit=limit)
+        return await _delete(tx, dialect, group, limit, Counter())
     except Exception as error:
         if caused_by_setup(error):  # MySQL's catalog does not show a role's DELETE
-            return 0
+            return ()
         raise
 
 
 async def _delete(
-    tx: Transaction, dialect: Dialect, deletions: Sequence[_Deletion], limit: int
-) -> tuple[int, Sequence[_Deletion]]:
-    """Delete at most `limit` rows; return how many were versions, and the unfinished deletions."""
-    versions = 0
-    for index, deletion in enumerate(deletions):
-        deleted, after = await dialect.delete_old(
-            tx,
-            deletion.query,
-            after=deletion.after,
-            consumer=deletion.consumer,
-            all_consumers=int(deletion.consumer == _ALL_CONSUMERS),
-            before=micros(deletion.before),
-            limit=limit,
+    tx: Transaction, dialect: Dialect, group: _Group, limit: int, deleted: Counter[str]
+) -> _Group:
+    """Delete at most `limit` rows, and add them to `deleted`; return the unfinished deletions.
+
+    Only a search that finds too few rows ends a deletion. The number of deleted rows does not,
+    because another prune may have deleted or locked the rest of the batch.
+    """
+    for index, deletion in enumerate(group):
+        batch = await dialect.delete_old(
+            tx, deletion.query, after=deletion.after, limit=limit, **deletion.values
         )
-        if deletion.query == "prune-versions":
-            versions += deleted
-        if (limit := limit - deleted) <= 0:
-            return versions, [deletion._replace(after=after), *deletions[index + 1 :]]
-    return versions, ()
+        deleted[deletion.query] += batch.deleted
+        if batch.found >= limit:
+            # Rows of one time that this prune cannot delete would otherwise be found for ever.
+            is_stuck = batch.deleted == 0 and batch.last == deletion.after
+            after = batch.last + 1 if is_stuck else batch.last
+            return [deletion._replace(after=after), *group[index + 1 :]]
+        limit -= batch.deleted
+    return ()
 
 
 async def _inboxes(tx: Transaction, cutoffs: Cutoffs) -> Sequence[tuple[str, datetime]]:

@@ -12,6 +12,7 @@ from postroom._internal.browsing import Checksum, DeadRows, Participants, Place
 from postroom._internal.clock import nearest_moment, span_micros, to_micros
 from postroom._internal.optional import Abilities
 from postroom._internal.reserved_rows import all_workers, bucket_key, is_consumer, retention_key
+from postroom._internal.store_extensions import IDLE_INTERVALS
 from postroom.abilities.debouncing import QueuedRow
 from postroom.abilities.erasing import KeyRow, Subject, Trace
 from postroom.abilities.finding_work import NewRow, WaitResult
@@ -75,6 +76,7 @@ from postroom.stores.token_bucket import reserve
 T = TypeVar("T")
 
 _log = logging.getLogger(__name__)
+_END_OF_TIME = 2**63 - 1
 _REPLAY_BATCH = 1_000
 """The most rows that a replay changes in one transaction."""
 
@@ -321,7 +323,22 @@ class SqlStore(SqlWriter):
 
     async def inboxes(self, *, window: timedelta) -> Sequence[InboxStatus]:
         """Return the consumers that have inbox rows, by name; fast for any table size."""
-        return await self._dialect.read(lambda tx: admin.inboxes(tx, window), admin=True)
+        return await self.inboxes_at(None, window=window)
+
+    async def inboxes_at(
+        self, moment: datetime | None, *, window: timedelta
+    ) -> Sequence[InboxStatus]:
+        """Return `inboxes`, but with the `old_before` that a prune at `moment` has seen."""
+        until = _END_OF_TIME if moment is None else to_micros(moment)
+        read = partial(admin.inboxes, window=window, until=until, old_before=self._old_before)
+        return await self._dialect.read(read, admin=True)
+
+    @staticmethod
+    async def _old_before(tx: Transaction, consumer: str, until: int, step: int) -> int | None:
+        moment: int | None = await tx.value(
+            "old-before", consumer=consumer, until=until, step=step, steps=IDLE_INTERVALS
+        )
+        return moment
 
     async def consumers_with_state(self, *, before: datetime) -> Collection[str]:
         """Return the consumers that have key versions or start counts from before then."""
@@ -394,7 +411,6 @@ class SqlStore(SqlWriter):
         Uses short transactions of at most `limit` rows. Locked sent rows are left for the next
         prune.
         """
-        dialect = self._dialect
         horizon = None
         if sent_before is not None:
             horizon = await self._confirmed_horizon(actor=actor, dry_run=dry_run)
@@ -402,15 +418,20 @@ class SqlStore(SqlWriter):
             sent_before=sent_before, inbox_before=inbox_before, actor=actor, horizon=horizon
         )
         if dry_run:
-            return await dialect.read(lambda tx: retention.count(tx, cutoffs), admin=True)
-        progress = retention.Progress()
-        step = partial(retention.step, dialect=dialect, cutoffs=cutoffs, limit=limit)
-        while not progress.done:
-            progress = await self._prune_batch(partial(step, previous=progress))
+            return await self._dialect.read(lambda tx: retention.count(tx, cutoffs), admin=True)
+        progress = await self._prune_in_steps(cutoffs, retention.Progress(), limit)
         if sent_before is not None:
             await self._prune_positions()
             await self._after_pruning_sent(sent_before)
         return progress.sent, progress.inbox
+
+    async def _prune_in_steps(
+        self, cutoffs: Cutoffs, progress: retention.Progress, limit: int
+    ) -> retention.Progress:
+        step = partial(retention.step, dialect=self._dialect, cutoffs=cutoffs, limit=limit)
+        while not progress.done:
+            progress = await self._prune_batch(partial(step, previous=progress))
+        return progress
 
     async def _prune_batch(self, delete: Procedure[T]) -> T:
         """Commit one step of a prune; on a full disk, say what makes room for it."""
@@ -444,9 +465,8 @@ class SqlStore(SqlWriter):
                 archiving.delete_sent, seqs=seqs[start : start + size], cutoffs=cutoffs
             )
             deleted += await self._prune_batch(delete)
-        failures = partial(retention.delete_failures, before=before, limit=size)
-        while await self._prune_batch(failures) == size:
-            pass
+        failures = await self._dialect.read(partial(retention.of_failures, before=before))
+        await self._prune_in_steps(cutoffs, failures, size)
         await self._prune_positions()
         return deleted
 

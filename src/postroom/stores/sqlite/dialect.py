@@ -9,7 +9,7 @@ from typing import Any, TypeVar
 from postroom.connections.at_once import at_once
 from postroom.stores.polling.actions import StepwiseActions
 from postroom.stores.rows import text_of
-from postroom.stores.sql.dialect import Procedure, Transaction
+from postroom.stores.sql.dialect import Batch, Procedure, Transaction
 from postroom.stores.sql.queries import Migration
 from postroom.stores.sqlite.file import File
 from postroom.stores.sqlite.session import Session
@@ -158,13 +158,14 @@ class SqliteDialect(StepwiseActions):
 
     async def delete_old(
         self, tx: Transaction, query: str, *, after: int, **values: object
-    ) -> tuple[int, int]:
+    ) -> Batch:
         """Delete one batch; `after` advances only where other consumers' rows share the index."""
         if f"first-{query}" in tx.sql:
             if (first := await tx.value(f"first-{query}", after=after, **values)) is None:
-                return 0, after
+                return Batch(deleted=0, found=0, last=after)
             after = first
-        return await tx.change(query, after=after, **values), after
+        deleted = await tx.change(query, after=after, **values)
+        return Batch(deleted=deleted, found=deleted, last=after)
 
 
 def run(session: Session, procedure: SqliteProcedure[T]) -> T:
