@@ -1,6 +1,14 @@
 """The broker contract: what a driver implements to publish and receive messages."""
 
-from collections.abc import AsyncIterator, Collection, Iterable, Mapping, Sequence
+from collections.abc import (
+    AsyncIterator,
+    Awaitable,
+    Callable,
+    Collection,
+    Iterable,
+    Mapping,
+    Sequence,
+)
 from contextlib import AbstractAsyncContextManager
 from dataclasses import dataclass, field, fields
 from datetime import datetime, timedelta
@@ -365,6 +373,43 @@ ALL_TOPICS = "*"
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
+class Gap:
+    """Messages that the broker deleted before a group had read them.
+
+    Gaps of one `group` and `log` that overlap are the same loss.
+    """
+
+    group: str
+    topic: str
+    log: str
+    """Names the sequence that `start` and `end` count in, such as a partition. A topic that is
+    created again needs a new name."""
+    start: int
+    end: int
+    """The first deleted position, and the one after the last."""
+    is_certain: bool = True
+    """False if the positions may have held messages that the group does not receive."""
+
+    @property
+    def count(self) -> int:
+        """The number of positions."""
+        return self.end - self.start
+
+
+@runtime_checkable
+class GapReporter(Protocol):
+    """For a broker that shows a gap only until the group reads past it (optional)."""
+
+    def report_gaps(self, group: str, record: Callable[[Gap], Awaitable[None]]) -> None:
+        """Let the group's later subscriptions call `record` for each gap. Does no I/O.
+
+        A gap must stay in `QueueStatus.gaps` until `record` has returned, which takes as long as
+        an outage of the database. It may be reported more than once.
+        """
+        ...
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
 class QueueStatus:
     """The backlog of one group on one topic."""
 
@@ -388,6 +433,8 @@ class QueueStatus:
     """The partitions of each live consumer; None without partitions, or if it is not reported."""
     stranded: str | None = None
     """Describes messages that stopped consumers keep from other programs, and how to free them."""
+    gaps: Sequence[Gap] = field(default=(), hash=False, repr=False)
+    """The losses that the broker shows now."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -542,6 +589,15 @@ class Rewindable(Protocol):
 
         None if it is unknown, or if messages are never deleted. Raises BrokerUnavailable.
         """
+        ...
+
+
+@runtime_checkable
+class UnlimitedRetention(Protocol):
+    """For a broker that may retain handled messages without an age limit (optional)."""
+
+    async def kept_forever(self, topics: Sequence[str]) -> Sequence[str]:
+        """Return the topics or streams that do so, for these topics. Raises BrokerUnavailable."""
         ...
 
 

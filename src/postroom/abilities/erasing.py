@@ -15,7 +15,7 @@ from postroom.store import AuditRecord, Query
 ERASED = "[erased]"
 Trace = Literal["failures", "records", "mentions"]
 """The fields of `ErasedCounts` that count no messages."""
-_KEYLESS_ACTIONS = frozenset({"prune", "observe", "skip", "erase"})
+_KEYLESS_ACTIONS = frozenset({"prune", "observe", "skip", "erase", "gap", "clear-gap"})
 _KEPT_FIELDS = frozenset({"route", "consumer", "broker", "states", "key"})
 """Postroom parses these records and fields, and a key can equal a word of them by chance."""
 

@@ -79,6 +79,7 @@ def total(parts: Sequence[QueueStatus]) -> QueueStatus:
         out=sum(one.out for one in parts),
         delayed=sum(one.delayed or 0 for one in parts),
         oldest_at=min((one.oldest_at for one in parts if one.oldest_at), default=None),
+        gaps=tuple(gap for part in parts for gap in part.gaps),
     )
 
 

@@ -15,6 +15,7 @@ from postroom.broker import (
     QueueStatus,
     Rewindable,
     SizeLimited,
+    UnlimitedRetention,
 )
 from postroom.checks.finding import CONSUMER_PATH, Finding
 from postroom.checks.store import duplicate_risk
@@ -40,13 +41,16 @@ async def broker_retention(
     pruned_before: datetime | None = None,
 ) -> Finding | None:
     """Compare how long handled ids are kept with how long the broker can deliver them again."""
-    if not isinstance(broker, Rewindable) or not topics:
+    if not topics:
         return None
-    redeliverable = await broker.kept_for(sorted(topics))
+    redeliverable = (
+        await broker.kept_for(sorted(topics)) if isinstance(broker, Rewindable) else None
+    )
     if redeliverable is None:
-        return None
+        return await _kept_forever(name, broker, topics, retention)
     if redeliverable <= retention.inbox:
-        return _pruned_early(name, redeliverable, pruned_before)
+        unlimited = await _kept_forever(name, broker, topics, retention)
+        return unlimited or _pruned_early(name, redeliverable, pruned_before)
     keeps = f"it keeps messages for {span(redeliverable)} and can deliver them again"
     fix = f'set inbox = "{span(redeliverable)}" under [retention]'
     if broker.features.retention_is_ttl:
@@ -58,6 +62,25 @@ async def broker_retention(
         f"sent messages in the outbox for {span(retention.sent)}): an older duplicate takes effect "
         "a second time",
         fix=fix,
+    )
+
+
+async def _kept_forever(
+    name: str, broker: Broker, topics: Collection[str], retention: Retention
+) -> Finding | None:
+    """Only a warning, because it is the default of some brokers, and needs a rewind to do harm."""
+    if not isinstance(broker, UnlimitedRetention):
+        return None
+    if not (unlimited := await broker.kept_forever(sorted(topics))):
+        return None
+    return Finding(
+        about=f"broker {name}",
+        problem=f"it keeps the messages of {', '.join(unlimited)} for ever and can deliver them "
+        f"again, but ids of handled messages are kept for {span(retention.inbox)}: if a group is "
+        "rewound or loses its position, older messages take effect a second time",
+        fix=f"let the broker delete messages after at most {span(retention.inbox)}, or never "
+        "rewind a group further than that",
+        severity="warning",
     )
 
 

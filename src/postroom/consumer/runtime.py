@@ -8,7 +8,7 @@ from postroom import events
 from postroom._internal.long_attempts import running_handlers
 from postroom._internal.tasks import cancel_until_done, task_group
 from postroom.abilities.workers import RecordsWorkers
-from postroom.broker import Delivery, Subscriber
+from postroom.broker import Delivery, GapReporter, Subscriber
 from postroom.consumer.attempts.admission import Admission
 from postroom.consumer.attempts.shared import SharedParts
 from postroom.consumer.failures import reason_of, warning
@@ -18,6 +18,7 @@ from postroom.consumer.options import ConsumerOptions
 from postroom.consumer.receiving.ack import Acknowledger
 from postroom.consumer.receiving.catch_up import CatchUp
 from postroom.consumer.receiving.delivery import DeliveryProcessor
+from postroom.consumer.receiving.gap_recorder import GapRecorder
 from postroom.consumer.receiving.identifier import Identifier
 from postroom.consumer.receiving.subscription import Subscription
 from postroom.consumer.result import Result
@@ -175,6 +176,9 @@ class Runtime:
         await StoredMessages(self._parts, self._catch_up, self._reidentification).run(self._stop)
 
     async def _run_subscription(self, broker: Subscriber) -> None:
+        if isinstance(broker, GapReporter):
+            recorder = GapRecorder(self._options, self._parts.observers)
+            broker.report_gaps(self._options.group, recorder.record)
         subscription = Subscription(
             self._parts, self._processor, self._identify, acks=self._acks, catch_up=self._catch_up
         )

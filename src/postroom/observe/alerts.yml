@@ -188,6 +188,16 @@ groups:
           command: postroom status
           runbook: guides/runbook.md#postroomfailover
 
+      - alert: PostroomMessagesLost
+        expr: max by (outbox, consumer) (postroom_problems{code="messages_lost"})
+        for: 1m
+        labels:
+          severity: critical
+        annotations:
+          summary: "The broker deleted messages before consumer {{ $labels.consumer }} had read them"
+          command: postroom status
+          runbook: guides/runbook.md#postroommessageslost
+
       - alert: PostroomDatabaseUnsafe
         expr: max by (outbox, consumer) (postroom_problems{code="database_unsafe"})
         for: 1m

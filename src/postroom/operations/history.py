@@ -3,24 +3,21 @@
 import json
 from bisect import bisect_left, insort
 from collections import defaultdict
-from collections.abc import AsyncIterator, Mapping
+from collections.abc import Mapping
 from contextlib import suppress
 from datetime import UTC, datetime, timedelta
 from typing import Any, NamedTuple
 
+from postroom._internal.audit_reader import AuditReader
 from postroom._internal.clock import to_micros
 from postroom._internal.optional import Abilities
 from postroom._internal.reserved_rows import PruneRecord
 from postroom._internal.store_extensions import POSITIONS_KEPT
 from postroom.abilities.reconciling import SentRow
 from postroom.consumer import Consumer
-from postroom.operations.selection import ALL
 from postroom.operations.sources import Database, Sources
 from postroom.store import AuditRecord, Store, consumer_of
 
-_PAGE = 200
-_OVERLAP = 10
-"""Records may commit in another order than that of their numbers."""
 _INBOX_PRECISION = timedelta(seconds=1)
 _NEVER = datetime(1970, 1, 1, tzinfo=UTC)
 
@@ -66,26 +63,15 @@ class AuditHistory:
         """Those of release 0.3.0 or older, or of a role that cannot write the positions."""
         self.abilities = Abilities(store)
         self._store = store
-        self._last_number = 0
+        self._audit = AuditReader(store)
         self._inbox_cutoffs: dict[str, datetime] = {}
         """The latest cutoff of a prune, by consumer; the empty name stands for all consumers."""
 
     async def update(self) -> None:
         """Read the new records."""
-        async for record in self._new_records():
+        async for record in self._audit.new_records():
             with suppress(ValueError, TypeError, KeyError):  # another program's record
                 self._read(record)
-
-    async def _new_records(self) -> AsyncIterator[AuditRecord]:
-        if (store := self.abilities.reconcilable) is None:
-            for record in await self._store.audit(limit=ALL):
-                yield record
-            return
-        after = self._last_number - _OVERLAP
-        while page := await store.audit_after(after, limit=_PAGE):
-            for _, record in page:
-                yield record
-            after = self._last_number = page[-1][0]
 
     def _read(self, record: AuditRecord) -> None:
         if record.action == "prune":

@@ -109,6 +109,17 @@ class MemoryBroker:
         for subscription in list(self._subscriptions):
             subscription.requeue()
 
+    def lose_messages(self, *, before: datetime) -> dict[str, list[Message]]:
+        """Simulate a retention that deletes what was published before then, read or not.
+
+        Deliveries in flight stay. Returns the messages that each group has lost; `queues` shows
+        them as gaps from now on.
+        """
+        self._log = [(position, message, at) for position, message, at in self._log if at >= before]
+        lost = {name: group.lose(before) for name, group in self._groups.items()}
+        self._wake()
+        return lost
+
     async def queues(self) -> Sequence[QueueStatus]:
         """Return the status of topics without a group, then that of each group by topic."""
         groups = sorted(self._groups.items())

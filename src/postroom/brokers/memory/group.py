@@ -6,8 +6,9 @@ from collections.abc import Collection
 from dataclasses import dataclass
 from datetime import datetime
 from enum import Enum, auto
+from secrets import token_hex
 
-from postroom.broker import DeadLetter, QueueStatus
+from postroom.broker import DeadLetter, Gap, QueueStatus
 from postroom.message import Message
 
 
@@ -40,6 +41,9 @@ class Group:
         self.name = name
         self.topics: set[str] = set()
         self.dead: list[DeadLetter] = []
+        self._lost = Counter[str]()
+        """By topic, how many messages were deleted before the group had finished them."""
+        self._log_name = token_hex(4)
         self._pending: dict[int, Pending] = {}
         self._keys: dict[str, deque[Pending]] = {}
         self._ready: dict[str, list[int]] = {}
@@ -125,6 +129,21 @@ class Group:
         self.dead = kept
         return dropped
 
+    def lose(self, before: datetime) -> list[Message]:
+        """Delete and return the messages published before then, except those in flight."""
+        old = [pending for pending in self._pending.values() if pending.published_at < before]
+        lost = [pending for pending in old if pending.state is not State.OUT]
+        for pending in lost:
+            self.finish(pending)
+            self._lost[pending.message.topic] += 1
+        return [pending.message for pending in lost]
+
+    def _gaps(self, topic: str) -> tuple[Gap, ...]:
+        if not (count := self._lost[topic]):
+            return ()
+        log = f"{topic} ({self._log_name})"
+        return (Gap(group=self.name, topic=topic, log=log, start=0, end=count),)
+
     def status(self, topic: str) -> QueueStatus:
         """Return the message counts of one topic."""
         mine = [one for one in self._pending.values() if one.message.topic == topic]
@@ -137,6 +156,7 @@ class Group:
             delayed=states[State.DELAYED],
             dead=sum(letter.message.topic == topic for letter in self.dead),
             oldest_at=min((one.published_at for one in mine), default=None),
+            gaps=self._gaps(topic),
         )
 
     def _make_ready(self, pending: Pending) -> None:

@@ -3,14 +3,16 @@
 import time
 from collections.abc import Callable, Mapping
 from dataclasses import asdict
+from functools import partial
 from itertools import islice
 from typing import Annotated, Any
 
 import typer
 
 from postroom.app import Postroom
+from postroom.broker import Gap
 from postroom.cli.confirmation import actor, confirm
-from postroom.cli.exit_codes import Exit
+from postroom.cli.exit_codes import Exit, InvalidUsage
 from postroom.cli.filters import (
     HiddenConsumerOption,
     Key,
@@ -24,10 +26,13 @@ from postroom.cli.filters import (
 from postroom.cli.loader import Consumers
 from postroom.cli.output import echo, eprint, format_time, print_json, print_wide_table
 from postroom.cli.runtime import DryRun, Json, Yes, chosen_consumers, examples
-from postroom.cli.targets import Targets, outbox_field, run_on_targets
+from postroom.cli.targets import Target, Targets, outbox_field, run_on_targets
 from postroom.operations import Change, MissingMessage, Operations, Reconciliation
+from postroom.operations.groups import consumer_of_group
 from postroom.operations.members import receiving_from
 from postroom.operations.notices import counted
+from postroom.operations.sources import Sources
+from postroom.operations.status.gaps import clear_gaps
 
 app = typer.Typer()
 
@@ -49,6 +54,7 @@ Reports = Mapping[str, Reconciliation]
         "postroom --app shop:app reconcile billing:consumer mail:consumer",
         "postroom reconcile --since 1d --json",
         "postroom reconcile --from billing --since 3h --repair",
+        "postroom reconcile --from billing --clear-gaps",
     )
 )
 def reconcile(  # noqa: PLR0913 - its parameters are its options
@@ -69,6 +75,12 @@ def reconcile(  # noqa: PLR0913 - its parameters are its options
     repair: Annotated[
         bool, typer.Option("--repair", help="Store all missing messages in their inboxes.")
     ] = False,
+    clear: Annotated[
+        bool,
+        typer.Option(
+            "--clear-gaps", help="Stop reporting what a broker has deleted unread so far."
+        ),
+    ] = False,
     paths: HiddenConsumerOption = None,
     dry_run: DryRun = False,
     yes: Yes = False,
@@ -80,6 +92,11 @@ def reconcile(  # noqa: PLR0913 - its parameters are its options
     could be compared, and with 3 if a database or broker is down.
     """
     named = [*(arguments or ()), *(paths or ())]
+    if clear:
+        _refuse_with_clear(repair, in_flight, since, until, type_name, key)
+        clearing = partial(_clear, consumer=consumer, dry_run=dry_run, yes=yes, as_json=as_json)
+        run_on_targets(context, named, clearing, all_by_default=True)
+        return
     consumers = chosen_consumers(context, named)
     selection = parse_selection(
         consumer=consumer, type_name=type_name, key=key, since=since, until=until
@@ -148,6 +165,52 @@ async def _repair(targets: Targets, reports: Reports, *, dry_run: bool, yes: boo
         new = [notice for notice in result.warnings if notice not in previews[name].warnings]
         targets.print_notices({name: new})
     return sum(result.count for result in results.values())
+
+
+def _refuse_with_clear(*options: object) -> None:
+    if any(options):
+        reason = "--clear-gaps compares nothing, and takes no filter but --from"
+        raise InvalidUsage(reason, fix="repair first, and then run it alone")
+
+
+async def _clear(
+    targets: Targets, *, consumer: str | None, dry_run: bool, yes: bool, as_json: bool
+) -> None:
+    """List the open gaps, confirm, and clear exactly those."""
+
+    async def read(target: Target) -> tuple[Sources, list[Gap]]:
+        status = await target.operations.status(*target.consumers)
+        errors = [*(broker.error for broker in status.brokers), *status.consumer_databases.values()]
+        for error in filter(None, errors):
+            targets.warn(f"some gaps may be left out: {error}", Exit.UNREACHABLE)
+        outbox = target.postroom.name
+        gaps = [
+            gap for gap in status.gaps if consumer in {None, consumer_of_group(outbox, gap.group)}
+        ]
+        return Sources(target.postroom, target.consumers), gaps
+
+    readings = await targets.each(read)
+    # A group that several outboxes share has the same gaps in each.
+    gaps = list(dict.fromkeys(gap for _, own in readings.values() for gap in own))
+    count = sum(gap.count for gap in gaps)
+    if gaps and not as_json:
+        rows = [[gap.group, gap.topic, gap.log, gap.count] for gap in gaps]
+        print_wide_table(["group", "topic", "where", "messages"], rows)
+    is_applied = bool(gaps) and not dry_run
+    if is_applied:
+        confirm(f"Stop reporting {counted(count, 'deleted message')}?", yes=yes)
+
+        async def write(postroom: Postroom) -> None:
+            sources, own = readings[postroom.name or "" if targets.many else ""]
+            await clear_gaps(await sources.open(), own, actor=actor())
+
+        await targets.in_turn(write, [name for name, (_, own) in readings.items() if own])
+    if as_json:
+        print_json({"gaps": list(map(asdict, gaps)), "cleared": count if is_applied else 0})
+    elif is_applied:
+        echo(f"cleared the gaps of {counted(count, 'message')}")
+    else:
+        eprint("nothing was changed" if gaps else "there is no gap to clear")
 
 
 def _checked(reports: Reports) -> set[str]:

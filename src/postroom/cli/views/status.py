@@ -9,6 +9,7 @@ from rich.console import Group, RenderableType
 from rich.text import Text
 
 from postroom.abilities.tasks import ScheduleRecord
+from postroom.broker import QueueStatus
 from postroom.checks.finding import Program
 from postroom.cli.outboxes import about, outboxes_by_item
 from postroom.cli.output import age, build_table, format_time, printable, reworded
@@ -180,12 +181,17 @@ def _seconds(since: datetime | None, now: datetime) -> float | None:
     return None if since is None else (now - since).total_seconds()
 
 
+def _queue_document(queue: QueueStatus) -> dict[str, Any]:
+    """Leave out its gaps, which may have been cleared; the problems have the open ones."""
+    return {name: value for name, value in asdict(queue).items() if name != "gaps"}
+
+
 def _broker_document(broker: BrokerStatus) -> dict[str, Any]:
     return {
         "address": broker.url,
         "reachable": broker.reachable,
         "error": broker.error,
-        "queues": None if broker.queues is None else [asdict(queue) for queue in broker.queues],
+        "queues": None if broker.queues is None else list(map(_queue_document, broker.queues)),
         "dead_letters": broker.dead_letters,
     }
 

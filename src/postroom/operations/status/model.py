@@ -8,7 +8,7 @@ from typing import Literal
 from postroom._internal.external import ReplicationStatus
 from postroom.abilities.tasks import ScheduleRecord
 from postroom.abilities.workers import Worker
-from postroom.broker import QueueStatus
+from postroom.broker import Gap, QueueStatus
 from postroom.message import State
 from postroom.operations.notices import Notice, with_outbox_option
 from postroom.operations.running import RunningMessage, running_messages
@@ -177,6 +177,8 @@ class Status:
     """The runs of the `schedules`, by consumer and name."""
     needs_broker: bool = True
     """False with only tasks and local routes; `brokers` then has the default one, unread."""
+    gaps: Sequence[Gap] = ()
+    """What brokers have deleted unread, unless an operator has cleared it."""
 
     def runs_of(self, schedule: ScheduleRecord) -> PeriodicStatus:
         """Return what has become of the task's ticks."""

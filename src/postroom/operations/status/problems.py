@@ -25,6 +25,7 @@ class ProblemCode(StrEnum):
     HANDLER_FAILING = auto()
     HANDLER_SLOW = auto()
     MESSAGE_TOO_OLD = auto()
+    MESSAGES_LOST = auto()
     MESSAGES_REFUSED = auto()
     NO_RELAY = auto()
     NO_SUBSCRIPTION = auto()

@@ -11,6 +11,7 @@ from functools import partial
 from typing import Any
 
 from postroom._internal.clock import LONGEST
+from postroom._internal.gap_log import GapLog
 from postroom._internal.redact import redacted
 from postroom._internal.reserved_rows import waits_without_failure
 from postroom._internal.running_rows import is_handed_over
@@ -23,7 +24,13 @@ from postroom.checks.consumer import database_mismatch
 from postroom.checks.finding import Finding
 from postroom.checks.store import replication_status, server_findings
 from postroom.consumer import Consumer
-from postroom.errors import BrokerError, ListingUnavailable, TopologyMissing
+from postroom.errors import (
+    BrokerError,
+    ListingUnavailable,
+    StoreError,
+    StoreUnavailable,
+    TopologyMissing,
+)
 from postroom.message import State
 from postroom.observe.stalls import WATCH, Stall, read_stalls
 from postroom.operations.groups import introduce, own_queues, tenant_of_queue
@@ -49,6 +56,7 @@ from postroom.operations.status import health
 from postroom.operations.status.advice import backlog_advice
 from postroom.operations.status.attempts import oldest_waiting
 from postroom.operations.status.failover import failover_notices
+from postroom.operations.status.gaps import find_gaps, gap_findings, gap_notices
 from postroom.operations.status.model import (
     BrokerStatus,
     ConsumerStatus,
@@ -124,6 +132,8 @@ class StatusReader:
         self._ages = QueueAges(_DATABASE_TIMEOUT / 3 if self.monitoring else self.timeout)
         self._readings: dict[tuple[Postroom, str | None], SharedReading[Status | str]] = {}
         """By outbox, and by the owner of the database."""
+        self._gap_logs: dict[Postroom, dict[str | None, GapLog]] = defaultdict(dict)
+        """Likewise."""
         self._unnamed: Sequence[str] = ()
         """The groups that the consumers may have which only the databases know."""
         self._searches = {
@@ -223,11 +233,15 @@ class StatusReader:
 
     async def _judge(self, status: Status, sources: Sources, *shared: StatusFinding) -> Status:
         status = await self._ages.complete(status, sources, self._limits.max_queue_age)
-        own = health.find_problems(status, sources, self._limits)
+        own_logs = self._gap_logs[sources.postroom].values()
+        all_logs = [log for logs in self._gap_logs.values() for log in logs.values()]
+        status = replace(status, gaps=find_gaps(status, sources, own_logs, all_logs))
+        own = (*gap_findings(status, sources), *health.find_problems(status, sources, self._limits))
         findings = tuple(finding.with_path(self.paths) for finding in (*own, *shared))
         warnings = (
             *status.warnings,
             *health.worker_notices(status, sources.consumers),
+            *gap_notices(status, sources),
             *backlog_advice(status, sources),
             *health.unjudged_notices(status, sources.postroom.name),
         )
@@ -247,6 +261,8 @@ class StatusReader:
 
     async def _forget(self, keep: Collection[Postroom]) -> None:
         self.probed[:] = [probed for probed in self.probed if probed[0] in keep]
+        for outbox in self._gap_logs.keys() - set(keep):
+            del self._gap_logs[outbox]
         for outbox, owner in list(self._readings):
             if outbox not in keep and isinstance(outbox, Member):
                 await self._readings.pop((outbox, owner)).close()
@@ -331,6 +347,7 @@ class StatusReader:
         ]
         connector = await replication_status(store, postroom.routes) if is_main else None
         failovers = await failover_notices(store, database.owner)
+        unread_gaps = await self._read_gaps(postroom, database)
         local = [given for given in sources.consumers if sources.inbox(given.name) is database]
         schedules, unscheduled = await read_schedules(store, local)
         inboxes = [
@@ -357,12 +374,29 @@ class StatusReader:
             ),
             consumers=tuple(inboxes),
             brokers=(),
-            warnings=(*health.replication_notices(postroom, connector), *failovers),
+            warnings=(*health.replication_notices(postroom, connector), *failovers, *unread_gaps),
             replication=connector,
             findings=tuple(filter(None, [*probes, *unsafe, *unscheduled])),
             schedules=schedules,
             periodic=periodic,
         )
+
+    async def _read_gaps(self, postroom: Postroom, database: Database) -> list[Notice]:
+        """Update the database's recorded gaps; return a note if this role may not read them."""
+        logs = self._gap_logs[postroom]
+        if database.owner not in logs:
+            logs[database.owner] = GapLog(database.store)
+        try:
+            await logs[database.owner].update()
+        except StoreUnavailable:
+            raise
+        except StoreError as error:
+            message = (
+                f"the gaps that consumers have recorded in {database.title} were not checked: "
+                f"{error.reason}; grant select on postroom_audit"
+            )
+            return [Notice(code="gaps_not_checked", message=message, level="note")]
+        return []
 
     async def _probe(self, postroom: Postroom, given: AnyConsumer) -> StatusFinding | None:
         """Test, until it succeeds once, that the consumer's `begin` uses its store's database.

@@ -1,0 +1,89 @@
+"""Keep the gaps that a broker has shown, and their clearing, in the audit log.
+
+A gap is a range of positions. Ranges are merged, so a loss counts once however many processes
+record it, and clearing one range leaves every later one open.
+"""
+
+import json
+from collections import defaultdict
+from collections.abc import Iterable
+from contextlib import suppress
+from dataclasses import asdict, replace
+
+from postroom._internal.audit_reader import AuditReader
+from postroom.broker import Gap
+from postroom.store import AuditWriter, Store
+
+RECORDED, CLEARED = "gap", "clear-gap"
+"""The actions of the audit records."""
+
+
+async def write_gap(store: AuditWriter, action: str, gap: Gap, *, actor: str) -> None:
+    """Add the audit record of a gap, or of its clearing."""
+    await store.record(action, actor=actor, detail=json.dumps(asdict(gap)), count=gap.count)
+
+
+class GapLog:
+    """The gaps in one database's audit log."""
+
+    def __init__(self, store: Store) -> None:
+        self.recorded: set[Gap] = set()
+        self.cleared: set[Gap] = set()
+        self._audit = AuditReader(store)
+
+    async def update(self) -> None:
+        """Read the new records. Raises StoreError."""
+        by_action = {RECORDED: self.recorded, CLEARED: self.cleared}
+        async for record in self._audit.new_records():
+            if record.action in by_action:
+                with suppress(ValueError, TypeError, KeyError):  # another program's record
+                    by_action[record.action].add(_parse(record.detail))
+
+
+def _parse(detail: str) -> Gap:
+    fields = json.loads(detail)
+    return Gap(
+        group=str(fields["group"]),
+        topic=str(fields["topic"]),
+        log=str(fields["log"]),
+        start=int(fields["start"]),
+        end=int(fields["end"]),
+        is_certain=bool(fields["is_certain"]),
+    )
+
+
+def open_gaps(gaps: Iterable[Gap], cleared: Iterable[Gap] = ()) -> list[Gap]:
+    """Return the parts of the gaps that are not cleared; no two of them overlap."""
+    covered: dict[tuple[str, str], list[tuple[int, int]]] = defaultdict(list)
+    for gap in cleared:
+        covered[gap.group, gap.log].append((gap.start, gap.end))
+    by_log: dict[tuple[str, str, bool], list[Gap]] = defaultdict(list)
+    for gap in gaps:
+        by_log[gap.group, gap.log, not gap.is_certain].append(gap)
+    remaining = []
+    # Certain gaps come first, so that they replace the uncertain ones that they overlap.
+    for (group, log, _), same_kind in sorted(by_log.items()):
+        for gap in _merged(same_kind):
+            remaining += _without(gap, covered[group, log])
+        covered[group, log] += [(gap.start, gap.end) for gap in same_kind]
+    return remaining
+
+
+def _merged(gaps: Iterable[Gap]) -> list[Gap]:
+    merged: list[Gap] = []
+    for gap in sorted(gaps, key=lambda gap: (gap.start, gap.topic)):
+        if merged and gap.start <= merged[-1].end:
+            merged[-1] = replace(merged[-1], end=max(merged[-1].end, gap.end))
+        else:
+            merged.append(gap)
+    return merged
+
+
+def _without(gap: Gap, ranges: Iterable[tuple[int, int]]) -> list[Gap]:
+    parts = []
+    position = gap.start
+    for start, end in [*sorted(ranges), (gap.end, gap.end)]:
+        if position < min(start, gap.end):
+            parts.append(replace(gap, start=position, end=min(start, gap.end)))
+        position = max(position, end)
+    return parts
