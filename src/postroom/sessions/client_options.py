@@ -117,13 +117,14 @@ def _connect_libpq(connect: _Connect, url: str, /, *positional: Any, **given: An
 
 
 def _connect_pymssql(connect: _Connect, url: str, /, **given: Any) -> Any:
+    from postroom.stores.mssql.certificates import verified_login
     from postroom.stores.mssql.url import parse
 
     parsed = parse(url)
     arguments = _without_options(given, url, keep=("charset",))
     if parsed.connect_timeout:
         arguments["login_timeout"] = math.ceil(parsed.connect_timeout)
-    return connect(encryption=parsed.encryption, **arguments)
+    return verified_login(parsed, connect, encryption=parsed.encryption, **arguments)
 
 
 class _MysqlConnector:

@@ -9,6 +9,7 @@ from postroom._internal.redact import redacted
 from postroom._internal.tasks import timeout_after
 from postroom.connections import mssql_errors
 from postroom.errors import StoreError, StoreUnavailable
+from postroom.stores.mssql.certificates import verified_login
 from postroom.stores.mssql.connection import MssqlConnection
 from postroom.stores.mssql.thread import ConnectionThread
 from postroom.stores.mssql.url import parse
@@ -18,6 +19,12 @@ from postroom.stores.polling.server import Cause, Timeouts
 _OLDEST_LEVEL = 130
 """The compatibility level of SQL Server 2016, which OPENJSON needs."""
 _LOCK_TIMEOUT = 1222
+_HANDSHAKE_FAILED = 20002
+"""FreeTDS gives no reason, whether the certificate was refused or the server hung up."""
+_TRUST = (
+    "if the server is running, its certificate is not trusted or not for this host name; set "
+    "SSL_CERT_FILE to its authority's PEM file, or accept any with TrustServerCertificate=yes"
+)
 _GRANT = "grant the permissions listed in docs/drivers/mssql.md"
 _FIXES = {
     229: _GRANT,
@@ -48,7 +55,9 @@ class MssqlServer:
         async with timeout_after(url.connect_timeout or self._timeouts.connect.total_seconds()):
             password = await resolve(self._password, StoreError)
             # Not `pymssql.connect`, which changes the login timeout of the whole process.
-            log_in = partial(_mssql.connect, **url.arguments(), password=password)
+            log_in = partial(
+                verified_login, url, _mssql.connect, **url.arguments(), password=password
+            )
             connection = MssqlConnection(ConnectionThread(log_in), self._sql, self._timeouts)
             try:
                 await connection.initialize()
@@ -80,7 +89,9 @@ class MssqlServer:
         messages = error.args[0][1].decode(errors="replace").split("DB-Lib error message")
         text = " ".join((messages[0] or messages[1].partition(":")[2]).split())
         if reason := mssql_errors.outage_reason(number):
-            return StoreUnavailable(f"{self.location}: {reason} ({number}: {text})")
+            may_be_untrusted = number == _HANDSHAKE_FAILED and self._url.verifies
+            fix = f": {_TRUST}" if may_be_untrusted else ""
+            return StoreUnavailable(f"{self.location}: {reason} ({number}: {text}){fix}")
         fix = f": {_FIXES[number]}" if number in _FIXES else ""
         return StoreError(f"{self.location}: {text} ({number}){fix}")
 

@@ -1,5 +1,6 @@
 """Parse a SQL Server URL, including the options of SQLAlchemy's pymssql and pyodbc URLs."""
 
+import re
 from dataclasses import dataclass
 from typing import Any
 from urllib.parse import parse_qsl, unquote, urlsplit
@@ -10,8 +11,11 @@ _PORT = 1433
 _EXAMPLE = "mssql://user@host/database"
 _ENCRYPTION = ("require", "request", "off", "default")
 _YES, _NO = {"yes", "true", "mandatory"}, {"no", "false", "optional"}
-_OPTIONS = ("encryption", "encrypt", "trustservercertificate", "connect_timeout")
-_IGNORED = {"driver", "charset", "app", "longasmax", "mars_connection", "multisubnetfailover"}
+_OPTIONS = ("encryption", "encrypt", "trustservercertificate", "driver", "connect_timeout")
+_ODBC_VERSION = re.compile(r"(?:odbc\W*driver|msodbcsql)\W*(\d+)")
+"""In the name of Microsoft's driver, or in the path of its library."""
+_VERIFIES_BY_DEFAULT = 18
+_IGNORED = {"charset", "app", "longasmax", "mars_connection", "multisubnetfailover"}
 """Options of the application's URL that do not concern the store's connections."""
 
 
@@ -21,10 +25,13 @@ class Url:
 
     server: str
     r"""`host:port` or `host\instance`."""
+    host: str
     user: str
     password: str
     database: str
     encryption: str
+    verifies: bool | None
+    """Whether to verify the certificate; None leaves it to `ca file` in freetds.conf."""
     connect_timeout: float | None
 
     def arguments(self) -> dict[str, Any]:
@@ -49,15 +56,21 @@ def parse(url: str) -> Url:
     if "," in parts.netloc.rpartition("@")[2]:
         raise ValueError("name one host, such as a listener, and write its port as host:port")
     host, _, instance = unquote(parts.hostname).partition("\\")
-    host = f"[{host}]" if ":" in host else host
+    if re.search(r"[\s#;=\[\]]", host):
+        raise ValueError("the host has a character that no host name has")
+    host = "localhost" if host in {".", "(local)"} else host.lower()
+    address = f"[{host}]" if ":" in host else host
+    verifies = _verifies(options)
     # As in Microsoft's clients, a port takes precedence over an instance name.
     by_name = instance and not parts.port
     return Url(
-        server=f"{host}\\{instance}" if by_name else f"{host}:{parts.port or _PORT}",
+        server=f"{address}\\{instance}" if by_name else f"{address}:{parts.port or _PORT}",
+        host=host,
         user=unquote(parts.username),
         password=unquote(parts.password or ""),
         database=database,
-        encryption=_encryption(options),
+        encryption=_encryption(options, verifies=bool(verifies)),
+        verifies=verifies,
         connect_timeout=connect_timeout(options.get("connect_timeout")),
     )
 
@@ -78,18 +91,28 @@ def _options(query: str) -> dict[str, str]:
     return options
 
 
-def _encryption(options: dict[str, str]) -> str:
-    """Return pymssql's mode; refuse ODBC options that ask for a check which it would not make."""
+def _verifies(options: dict[str, str]) -> bool | None:
+    """Return whether the URL's ODBC driver would verify the certificate; None if it is not said."""
     encrypt, trust = options.get("encrypt"), options.get("trustservercertificate")
-    if encrypt not in {None, "strict", *_YES, *_NO} or trust not in {None, *_YES, *_NO}:
-        raise ValueError("Encrypt and TrustServerCertificate must be yes or no")
-    if encrypt == "strict" or trust in _NO or (encrypt in _YES and trust is None):
+    if encrypt == "strict":
         raise ValueError(
-            "pymssql verifies the server's certificate only if freetds.conf sets `ca file`: set "
-            "that and replace Encrypt and TrustServerCertificate with encryption=require, or "
-            "accept any certificate with Encrypt=yes&TrustServerCertificate=yes"
+            "pymssql does not support Encrypt=strict (TDS 8): give the store a URL with "
+            "Encrypt=yes, which verifies the certificate too"
         )
+    if encrypt not in {None, *_YES, *_NO} or trust not in {None, *_YES, *_NO}:
+        raise ValueError("Encrypt and TrustServerCertificate must be yes or no")
+    if trust is not None:
+        return trust in _NO
+    if encrypt is not None:
+        return True if encrypt in _YES else None
+    version = _ODBC_VERSION.search(options.get("driver", ""))
+    return True if version and int(version[1]) >= _VERIFIES_BY_DEFAULT else None
+
+
+def _encryption(options: dict[str, str], *, verifies: bool) -> str:
+    """Return pymssql's mode; of contradictory options, the strictest applies."""
+    encrypt = options.get("encrypt")
     mode = options.get("encryption", "request" if encrypt in _NO else "require")
     if mode not in _ENCRYPTION:
         raise ValueError(f"encryption must be one of {', '.join(_ENCRYPTION)}")
-    return "require" if encrypt in _YES else mode
+    return "require" if verifies or encrypt in _YES else mode

@@ -25,6 +25,7 @@ from postroom.errors import SettingsError, StoreError
 from postroom.statement import Statement
 from postroom.store import Store
 from postroom.stores.mssql import url as mssql_url
+from postroom.stores.mssql.certificates import verified_login
 from postroom.stores.mysql import url as mysql_url
 from postroom.testing.conformance.stage import Run
 from postroom.testing.conformance.store_suite import StoreSuite
@@ -83,9 +84,8 @@ async def _on_mssql() -> AsyncIterator[Run]:
     import pymssql  # noqa: PLC0415 - an extra
 
     url = mssql_url.parse(_client_url())
-    connection = await asyncio.to_thread(
-        partial(pymssql.connect, **url.arguments(), password=url.password, timeout=60)
-    )
+    connect = partial(pymssql.connect, **url.arguments(), password=url.password, timeout=60)
+    connection = await asyncio.to_thread(verified_login, url, connect)
     try:
         await asyncio.to_thread(connections.require_transaction, connection, "mssql")
         yield lambda statement: asyncio.to_thread(connections.run, connection, statement)
