@@ -362,15 +362,16 @@ async def call_all(connection: Connection, *methods: Frame) -> list[Frame]:
         await channel.close()
 
 
-async def consume(channel: Channel, queue: str, prefetch: int, *, exclusive: bool = False) -> None:
+async def consume(
+    channel: Channel, queue: str, prefetch: int, *, exclusive: bool = False, tag: str = ""
+) -> None:
     """Set the prefetch limit and start consuming. Raises BrokerUnavailable."""
     try:
         await channel.call(
             commands.Basic.Qos(prefetch_count=min(prefetch, MAX_PREFETCH)), commands.Basic.QosOk
         )
-        await channel.call(
-            commands.Basic.Consume(queue=queue, exclusive=exclusive), commands.Basic.ConsumeOk
-        )
+        request = commands.Basic.Consume(queue=queue, consumer_tag=tag, exclusive=exclusive)
+        await channel.call(request, commands.Basic.ConsumeOk)
     except ChannelLost as lost:
         raise translate(lost.closed, f"the queue {queue!r}") from lost
 

@@ -3,26 +3,39 @@
 Such a queue seldom has a single active consumer, and the user may only be allowed to read it. A
 classic queue enforces an exclusive consumer. A quorum queue ignores that flag, so its consumers are
 counted before subscribing, and again before the first delivery is passed on.
+
+A consumer's prefetch is fixed. To get more messages without requeuing any, a new consumer replaces
+it on the same channel. RabbitMQ requeues a channel's messages consumer by consumer, in the order of
+their tags or of their creation, so the tags ascend.
 """
 
 import asyncio
 import logging
 import random
 
+from pamqp import commands
+
+from postroom._internal.tasks import timeout_after
 from postroom.broker import APPLY
 from postroom.brokers.rabbitmq.channel import Channel, Closed, RawMessage
 from postroom.brokers.rabbitmq.client import (
     MAX_PREFETCH,
     QueueInUse,
     apply,
+    consume,
     exists,
     passive,
     queue_missing,
 )
 from postroom.brokers.rabbitmq.connection import Connection
-from postroom.brokers.rabbitmq.subscription import Subscription
+from postroom.brokers.rabbitmq.subscription import (
+    DEFAULT_DELIVERY_LIMIT,
+    OversizedError,
+    RabbitmqDelivery,
+    Subscription,
+)
 from postroom.brokers.rabbitmq.topology import retry_route
-from postroom.errors import TopologyMissing
+from postroom.errors import BrokerUnavailable, TopologyMissing
 
 _log = logging.getLogger(__name__)
 
@@ -33,6 +46,11 @@ _CONFIRM_SECONDS = 0.1
 """The time in which a process that also counted no consumer subscribes, notices and leaves."""
 _RECOVERY_WINDOW = 2000
 """What a quorum queue gives a consumer without a prefetch limit."""
+_RECOVERY_STEP = _RECOVERY_WINDOW // 16
+"""Keeps a channel below 32 consumers, up to which RabbitMQ 3 keeps them in order."""
+_FULL_POLL_SECONDS = 0.05
+_COPY_TIMEOUT = 5.0
+_LAST_DELIVERY = "it was not handled in the last delivery that its queue's delivery limit allows"
 _random = random.SystemRandom()
 
 
@@ -40,11 +58,18 @@ class ForeignSubscription(Subscription):
     """Stands by while the queue has another consumer, unless `single_active` is off."""
 
     is_standing_by = False
+    takeover_seconds = _POLL_SECONDS * _GRACE_POLLS * 2
+    """The time that a standby needs to take over after this subscription has ended."""
     _has_warned = False
+    _is_exclusive = False
+    _replacements = 0
+    _consumer_window = 0
+    _last_earlier_tag = 0
+    """The last delivery to a consumer that has been replaced."""
 
     async def start(self, connection: Connection, prefetch: int) -> None:
         """Start consuming or standing by. Raises BrokerUnavailable."""
-        self._version = connection.version
+        self.version = connection.version
         self._prefetch = prefetch
         self._unsorted = self.names.single_active
         await self._consumers(connection)
@@ -54,10 +79,80 @@ class ForeignSubscription(Subscription):
             # Each time, because the owner may have recreated the queue, and retries would be lost.
             await apply(connection, [retry_route(self.names, self.queues[0])])
         if not self.names.single_active:
-            await self._open(connection, min(prefetch, MAX_PREFETCH))
+            await self._open_first(connection, exclusive=False)
             return
         is_active = await self._take_over(connection)
         self._spawn(self._sorting, self._watch(connection, is_active=is_active))
+
+    async def resize(self, prefetch: int) -> bool:
+        """Raise the prefetch without requeuing; a lower one needs a new subscription."""
+        if prefetch < self._prefetch:
+            return False
+        self._prefetch = prefetch
+        self._changed.set()
+        self._spawn(self._sorting, self._widen_when_full(prefetch))
+        return True
+
+    async def leave(self) -> None:
+        """Also save the messages that the queue deletes when it gets them back."""
+        held = sorted((*self._in_flight, *self._ready), key=lambda delivery: delivery.position)
+        try:
+            await self._save([delivery for delivery in held if self._is_last(delivery)])
+        finally:
+            await super().leave()
+
+    def _is_last(self, delivery: RabbitmqDelivery) -> bool:
+        limit = delivery.delivery_limit
+        if self.limit is None and self.version >= (4, 0):
+            limit = DEFAULT_DELIVERY_LIMIT + 1
+        return limit is not None and delivery.delivery_count == limit
+
+    async def _save(self, deliveries: list[RabbitmqDelivery]) -> None:
+        try:
+            async with timeout_after(_COPY_TIMEOUT):
+                while deliveries:
+                    await deliveries[0].copy_to_dead_letters(_LAST_DELIVERY)
+                    deliveries.pop(0)
+        except (BrokerUnavailable, OversizedError, TimeoutError) as error:
+            _log.error(
+                "queue %s removes %d messages at its delivery limit, and %s cannot take them (%r): "
+                "have their producer send them again. Their ids: %r",
+                self.queues[0],
+                len(deliveries),
+                self.queues[1],
+                error,
+                [delivery.message.id for delivery in deliveries],
+            )
+
+    async def _widen_when_full(self, prefetch: int) -> None:
+        """Wait for a full window: RabbitMQ requeues what is on its way to a cancelled consumer."""
+        while self._channel is not None and self._prefetch == prefetch:
+            held = (*self._in_flight, *self._ready)
+            count = sum(delivery.tag > self._last_earlier_tag for delivery in held)
+            if count >= self._consumer_window:
+                await self._replace_consumer(self._channel, prefetch)
+                return
+            await asyncio.sleep(_FULL_POLL_SECONDS)
+
+    async def _open_first(self, connection: Connection, *, exclusive: bool) -> Channel:
+        self._is_exclusive = exclusive
+        self._consumer_window = window = min(self._prefetch, MAX_PREFETCH)
+        return await self._open(connection, window, exclusive=exclusive, tag=self._tag)
+
+    async def _replace_consumer(self, channel: Channel, window: int) -> None:
+        """Receive up to `window` further messages, and keep those that have arrived."""
+        held = (*self._in_flight, *self._ready)
+        self._last_earlier_tag = max((delivery.tag for delivery in held), default=0)
+        self._consumer_window = window
+        self._window += window
+        cancel = commands.Basic.Cancel(consumer_tag=self._tag)
+        self._replacements += 1
+        await channel.call(cancel, commands.Basic.CancelOk)
+        await consume(channel, self.queues[0], window, exclusive=self._is_exclusive, tag=self._tag)
+
+    @property
+    def _tag(self) -> str:
+        return f"postroom-{self._replacements:04}"
 
     async def _watch(self, connection: Connection, *, is_active: bool) -> None:
         if not is_active:
@@ -87,26 +182,26 @@ class ForeignSubscription(Subscription):
         if any(queue.message_count and not queue.consumer_count for queue in queues):
             # Keeps processes that start together from subscribing at the same moment.
             await asyncio.sleep(_POLL_SECONDS * _random.random())
-        channel = await self._consume_alone(connection, min(self._prefetch, MAX_PREFETCH))
+        channel = await self._consume_alone(connection)
+        step = self._consumer_window
         while channel is not None:
             has_all = await self._receive_redeliveries(channel)
             # A classic queue has no delivery counts, and keeps the order by itself.
-            is_counted = any(delivery.requeues(self._version) for delivery in self._ready)
+            is_counted = any(delivery.requeues(self.version) for delivery in self._ready)
             if has_all or not is_counted or self._window >= _RECOVERY_WINDOW:
                 self._sort()
                 return True
-            await self._requeue_all(channel)
-            await asyncio.sleep(_CONFIRM_SECONDS)  # until the queue has counted this consumer out
-            channel = await self._consume_alone(connection, _RECOVERY_WINDOW)
+            await self._replace_consumer(channel, step)
+            step = max(step, _RECOVERY_STEP)
         return False
 
-    async def _consume_alone(self, connection: Connection, window: int) -> Channel | None:
+    async def _consume_alone(self, connection: Connection) -> Channel | None:
         # A classic queue with a single active consumer refuses every exclusive one.
         for exclusive in (True, False):
             if await self._consumers(connection):
                 break
             try:
-                channel = await self._open(connection, window, exclusive=exclusive)
+                channel = await self._open_first(connection, exclusive=exclusive)
             except QueueInUse:
                 continue
             if await self._consumers(connection) <= 1:

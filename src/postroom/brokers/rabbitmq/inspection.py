@@ -23,6 +23,7 @@ from postroom.brokers.rabbitmq.client import (
 from postroom.brokers.rabbitmq.connection import Connection
 from postroom.brokers.rabbitmq.management import ENABLE, Management
 from postroom.brokers.rabbitmq.publisher import Target, target_of
+from postroom.brokers.rabbitmq.subscription import DEFAULT_DELIVERY_LIMIT, QueueLimit
 from postroom.brokers.rabbitmq.topology import Names, declarations, lookup, route
 from postroom.diagnostics import Problem
 from postroom.errors import BrokerUnavailable
@@ -43,7 +44,6 @@ _UNKNOWN = {
     "limit, which can lose or reorder messages",
     "exchange": "is transient, so that a restart of RabbitMQ can remove its bindings",
 }
-_DEFAULT_DELIVERY_LIMIT = 20
 
 
 class Inspector:
@@ -61,6 +61,8 @@ class Inspector:
         self._connect = connect
         self._management = management
         self._bindings = bindings
+        self.queue_limits: dict[str, QueueLimit] = {}
+        """By name: the foreign queues whose settings have been read."""
 
     async def parts(
         self, groups: Mapping[str, Sequence[str]], other_topics: Collection[str]
@@ -208,6 +210,8 @@ class Inspector:
                 fix = f"ask its owner, because {error.reason}"
             else:
                 version = (await self._connect()).version
+                if kind == "queue":
+                    self.queue_limits[name] = _queue_limit(settings, version)
                 risks = (
                     _queue_risks(settings, version)
                     if kind == "queue"
@@ -242,12 +246,24 @@ def _queue_risks(settings: Mapping[str, Any], version: tuple[int, int]) -> Itera
         yield "is auto-delete: it is deleted with its messages when its consumer stops"
     if settings.get("type") == "stream":
         yield "is a stream: what is published while no worker is subscribed is missed"
-    limits: dict[str, object] = {}
-    if settings.get("type") == "quorum" and version >= (4, 0):
-        limits["delivery-limit"] = _DEFAULT_DELIVERY_LIMIT
-    limits.update(settings.get("effective_policy_definition") or {})
-    for name, value in dict(settings.get("arguments") or {}).items():
-        limits[name.removeprefix("x-")] = value
+    limits = _limits(settings, version)
     for name, risk in _RISKS.items():
         if limits.get(name, -1) != -1:
             yield f"has {name}={limits[name]}: {risk}"
+
+
+def _limits(settings: Mapping[str, Any], version: tuple[int, int]) -> dict[str, Any]:
+    limits: dict[str, Any] = {}
+    if settings.get("type") == "quorum" and version >= (4, 0):
+        limits["delivery-limit"] = DEFAULT_DELIVERY_LIMIT
+    limits.update(settings.get("effective_policy_definition") or {})
+    for name, value in dict(settings.get("arguments") or {}).items():
+        limits[name.removeprefix("x-")] = value
+    return limits
+
+
+def _queue_limit(settings: Mapping[str, Any], version: tuple[int, int]) -> QueueLimit:
+    """Count on a quorum queue without a limit too: the API shows a new policy only later."""
+    requeues = _limits(settings, version).get("delivery-limit", -1)
+    deliveries = requeues + 1 if isinstance(requeues, int) and requeues >= 0 else None
+    return QueueLimit(is_counted=settings.get("type") != "classic", deliveries=deliveries)

@@ -7,7 +7,7 @@ from contextlib import suppress
 from dataclasses import replace
 from datetime import timedelta
 from itertools import count
-from typing import Any, Self
+from typing import Any, NamedTuple, Self
 
 from pamqp import commands
 
@@ -35,7 +35,8 @@ _QUIET = 0.025
 """Seconds without a delivery after which an empty queue is taken to have sent everything."""
 _CLOCK_TOLERANCE = timedelta(milliseconds=20)
 """Tolerance for clock differences: a message this close to its due time is delivered."""
-
+DEFAULT_DELIVERY_LIMIT = 20
+"""How often a quorum queue of RabbitMQ 4 requeues a message, unless it is told otherwise."""
 
 PublishCopy = Callable[[str, str, Copy], Awaitable[None]]
 """Publishes to an exchange with a routing key. Raises BrokerUnavailable or OversizedError."""
@@ -43,6 +44,13 @@ PublishCopy = Callable[[str, str, Copy], Awaitable[None]]
 
 class OversizedError(Exception):
     """A copy's properties do not fit into one frame, or its body exceeds the server's limit."""
+
+
+class QueueLimit(NamedTuple):
+    """What is known of a queue's delivery limit."""
+
+    is_counted: bool
+    deliveries: int | None = None
 
 
 class Subscription(BufferedSubscription["RabbitmqDelivery"]):
@@ -66,12 +74,14 @@ class Subscription(BufferedSubscription["RabbitmqDelivery"]):
         self.is_foreign = names.has_foreign_queue(group)
         """Whether the queue may lack a dead-letter exchange, so that a reject drops a message."""
         self.has_retry_queues = names.has_retry_queues(group)
+        self.limit = None if self.is_foreign else QueueLimit(names.queue_type == "quorum")
+        """None if even the type of the queue is unknown."""
         self._channel: Channel | None = None
         self._acks: AckBuffer | None = None
         self._prefetch = 0
         self._window = 0
         """The channel's prefetch, which exceeds `_prefetch` if more messages were requeued."""
-        self._version = (0, 0)
+        self.version = (0, 0)
         self._connection: Connection | None = None
         self._record = record
         self._unsorted = names.queue_type == "quorum" and names.single_active
@@ -88,7 +98,7 @@ class Subscription(BufferedSubscription["RabbitmqDelivery"]):
 
     async def start(self, connection: Connection, prefetch: int) -> None:
         """Start consuming on a channel of its own. Raises BrokerUnavailable."""
-        self._connection, self._version = connection, connection.version
+        self._connection, self.version = connection, connection.version
         self._prefetch = prefetch
         channel = await self._consume(connection, min(prefetch, MAX_PREFETCH))
         if self._unsorted:
@@ -100,12 +110,12 @@ class Subscription(BufferedSubscription["RabbitmqDelivery"]):
         return await self._open(connection, window)
 
     async def _open(
-        self, connection: Connection, window: int, *, exclusive: bool = False
+        self, connection: Connection, window: int, *, exclusive: bool = False, tag: str = ""
     ) -> Channel:
         self._window = window
         channel = self._channel = await connection.channel(self)
         self._acks = AckBuffer(channel)
-        await consume(channel, self.queues[0], window, exclusive=exclusive)
+        await consume(channel, self.queues[0], window, exclusive=exclusive, tag=tag)
         return channel
 
     async def _requeue_all(self, channel: Channel) -> None:
@@ -156,11 +166,11 @@ class Subscription(BufferedSubscription["RabbitmqDelivery"]):
         return True
 
     def _sort(self) -> None:
-        self._ready.sort(key=lambda delivery: -delivery.requeues(self._version))
+        self._ready.sort(key=lambda delivery: -delivery.requeues(self.version))
         for position, delivery in enumerate(self._ready):
             delivery.position = position
             if self._order_check is not None:
-                self._order_check.add(delivery.message, delivery.requeues(self._version))
+                self._order_check.add(delivery.message, delivery.requeues(self.version))
         self._unsorted = False
         self._changed.set()
 
@@ -239,7 +249,7 @@ class Subscription(BufferedSubscription["RabbitmqDelivery"]):
         if not content.redelivered:
             self._only_redeliveries = False
         elif self._only_redeliveries and self._order_check is not None:
-            self._order_check.add_late(delivery.message, delivery.requeues(self._version))
+            self._order_check.add_late(delivery.message, delivery.requeues(self.version))
         self._ready.append(delivery)
         self._arrival.set()
         self._changed.set()
@@ -293,6 +303,25 @@ class RabbitmqDelivery:
     def redelivered(self) -> bool:
         """Whether the message was delivered before, and so may already have been handled."""
         return self._redelivered or self._failed > 0
+
+    @property
+    def is_revoked(self) -> bool:
+        """Whether its channel has closed, so that RabbitMQ has requeued it."""
+        return self._subscription.ended
+
+    @property
+    def delivery_count(self) -> int | None:
+        """How often a quorum queue has delivered it; None in a classic queue, without limits."""
+        limit = self._subscription.limit
+        requeues = self.requeues(self._subscription.version)
+        is_counted = limit.is_counted if limit else requeues > 0 or not self._content.redelivered
+        return requeues + 1 if is_counted else None
+
+    @property
+    def delivery_limit(self) -> int | None:
+        """How often its queue delivers it at most, if the management API has told."""
+        limit = self._subscription.limit
+        return limit.deliveries if limit else None
 
     def requeues(self, version: tuple[int, int]) -> int:
         """Return how often a quorum queue on this server version has requeued the message."""
@@ -363,22 +392,32 @@ class RabbitmqDelivery:
         exchange, key = delay_route(source.names, source.group, delay, source.partition)
         await self._replace(exchange, key, headers, reason)
 
+    async def copy_to_dead_letters(self, reason: str) -> None:
+        """Store a dead letter without settling the delivery. Raises as `PublishCopy` does."""
+        copy = self._copy(self._dead_headers(reason, self._failed))
+        await self._subscription.publish_copy("", self._subscription.queues[1], copy)
+
     async def _dead_letter(self, reason: str, failed: int) -> None:
+        headers = self._dead_headers(reason, failed)
+        await self._replace("", self._subscription.queues[1], headers, printable(reason))
+
+    def _dead_headers(self, reason: str, failed: int) -> Table:
         now = to_micros(store_now())
-        headers = mapping.extras(
+        return mapping.extras(
             attempts=failed,
             topic=self.message.topic,
             reason=printable(reason),
             died_at=now,
             position=_position(now),
         )
-        queue = self._subscription.names.dead(self._subscription.group)
-        await self._replace("", queue, headers, printable(reason))
+
+    def _copy(self, headers: Table) -> Copy:
+        headers = headers | mapping.original_delivery_mode(self.properties)
+        return mapping.copy_of(self.properties, self._content.body, headers)
 
     async def _replace(self, exchange: str, key: str, headers: Table, reason: str | None) -> None:
         """Publish a copy with these headers, and acknowledge the original after the confirm."""
-        headers = headers | mapping.original_delivery_mode(self.properties)
-        copy = mapping.copy_of(self.properties, self._content.body, headers)
+        copy = self._copy(headers)
         self._end()
         try:
             await self._subscription.publish_copy(exchange, key, copy)

@@ -470,6 +470,7 @@ class ServiceBusBroker:
             max_sessions=self._max_sessions,
             partitions=self._entities.partitions,
             redeliveries=self._redeliveries,
+            delivery_limits=self._known.delivery_limits,
         )
         self._subscriptions.add(subscription)
         try:

@@ -28,6 +28,8 @@ class Known:
         self.topics = {queue.lower(): queue for queue in names.queues}
         self._sources: dict[tuple[str, str], Source] = {}
         self.has_destinations = False
+        self.delivery_limits: dict[Source, int] = {}
+        """The `MaxDeliveryCount` of each source whose settings have been read."""
 
     @property
     def only_destinations(self) -> bool:

@@ -15,10 +15,15 @@ class ServiceBusDelivery:
     attempt = None
 
     def __init__(
-        self, locked: Locked, receiver: Receiver, done: Callable[["ServiceBusDelivery"], None]
+        self,
+        locked: Locked,
+        receiver: Receiver,
+        done: Callable[["ServiceBusDelivery"], None],
+        delivery_limit: int | None,
     ) -> None:
         """Take the message; `done` is called when the consumer has answered."""
         self.message = locked.message
+        self.delivery_limit = delivery_limit
         self.redelivered = locked.redelivered or locked.delivered
         locked.out = locked.delivered = True
         self._locked = locked
@@ -30,6 +35,11 @@ class ServiceBusDelivery:
     def native_id(self) -> str:
         """The entity, sequence number and enqueue time."""
         return native_id_of(self._locked.raw, self.message.topic)
+
+    @property
+    def delivery_count(self) -> int | None:
+        """How often it was delivered; None in a session, whose closing is not counted."""
+        return None if self._receiver.has_session else (self._locked.raw.delivery_count or 0) + 1
 
     @property
     def is_partitioned(self) -> bool:

@@ -178,6 +178,7 @@ class Diagnostics:
         found += _disabled(source, settings)
         found += _losses(source, settings, _lifetime(entity.settings, settings))
         found += self._redeliveries(source, settings)
+        self._known.delivery_limits[source] = settings.max_delivery_count
         current, wanted = partitions_of(entity.settings), self._options.partitions
         if self._options.sessions and current != wanted and not foreign:
             found.append(

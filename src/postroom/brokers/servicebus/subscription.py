@@ -2,7 +2,7 @@
 
 import asyncio
 import logging
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 
 from azure.servicebus import NEXT_AVAILABLE_SESSION
 from azure.servicebus.exceptions import (
@@ -47,12 +47,14 @@ class Subscription(BufferedSubscription[ServiceBusDelivery]):
         max_sessions: int,
         partitions: int | None,
         redeliveries: RedeliveryDetector,
+        delivery_limits: Mapping[Source, int],
     ) -> None:
         """Use sessions unless `max_sessions` is 0."""
         super().__init__()
         self._namespace = namespace
         self._sources = sources
         self._redeliveries = redeliveries
+        self._delivery_limits = delivery_limits
         self.prefetch = prefetch
         self._max_sessions = max_sessions
         self._partitions = partitions
@@ -97,6 +99,13 @@ class Subscription(BufferedSubscription[ServiceBusDelivery]):
         finally:
             for task in self._tasks:
                 task.cancel()
+
+    async def resize(self, prefetch: int) -> bool:
+        """Change the prefetch, and keep all locks."""
+        self.prefetch = prefetch
+        self._limit = min(self._max_sessions, prefetch)
+        self.changed()
+        return True
 
     def share(self, receiver: Receiver) -> int:
         """Divide the prefetch window among the receivers that hold messages."""
@@ -160,7 +169,8 @@ class Subscription(BufferedSubscription[ServiceBusDelivery]):
                 # The others go first next time.
                 self.receivers.remove(receiver)
                 self.receivers.append(receiver)
-                delivery = ServiceBusDelivery(locked, receiver, self._answered)
+                limit = self._delivery_limits.get(receiver.source)
+                delivery = ServiceBusDelivery(locked, receiver, self._answered, limit)
                 self.track(delivery)
                 return delivery
         return None

@@ -1,6 +1,7 @@
 """Call the blocking SDK from the event loop, with timeouts, and resolve names to URLs and ARNs."""
 
 import asyncio
+import json
 import random
 import threading
 from collections.abc import Callable, Iterator, Mapping, Sequence
@@ -59,6 +60,8 @@ class Client:
         self._creating = threading.Lock()
         """The SDK's clients are thread-safe, but its sessions are not."""
         self._queue_urls: dict[str, str] = {}
+        self.receive_limits: dict[str, int | None] = {}
+        """The `maxReceiveCount` of each queue whose attributes were read; None without one."""
         self._threads = DaemonThreads("postroom-sqs", idle_seconds=1)
         self._closed = False
 
@@ -124,7 +127,9 @@ class Client:
             reply = await self.call("sqs:GetQueueAttributes", QueueUrl=url, AttributeNames=["All"])
         except errors.NotFound:
             return None
-        return dict(reply["Attributes"])
+        attributes = dict(reply["Attributes"])
+        self.receive_limits[name] = _max_receive_count(attributes)
+        return attributes
 
     async def require_queue(self, source: Source) -> str:
         """Return the URL of a source's queue. Raises NotFound if it is known to be missing."""
@@ -262,3 +267,8 @@ def missing(kind: str, name: str) -> errors.NotFound:
 
 def _retry_delays() -> Iterator[float]:
     return (delay * random.uniform(0.5, 1) for delay in _RETRY_DELAYS)  # noqa: S311 - jitter
+
+
+def _max_receive_count(attributes: dict[str, str]) -> int | None:
+    policy = json.loads(attributes.get("RedrivePolicy") or "{}")
+    return int(policy["maxReceiveCount"]) if policy else None

@@ -34,6 +34,7 @@ class _Received:
     receipt: Receipt
     native_id: str
     message: Message
+    receive_count: int
     redelivered: bool
     failures: int = 0
 
@@ -90,6 +91,13 @@ class Subscription(BufferedSubscription["SqsDelivery"]):
             for poller in self._pollers:
                 poller.cancel()
             await asyncio.gather(*(item.close(_LEAVE_TIMEOUT) for item in self.receivers.values()))
+
+    async def resize(self, prefetch: int) -> bool:
+        """Change the prefetch, and keep what was received."""
+        self._prefetch = prefetch
+        self._changed.set()
+        self._room_changed.set()
+        return True
 
     def advance(self, group: _MessageGroup) -> None:
         """Continue a message group whose first message was deleted."""
@@ -193,8 +201,8 @@ class Subscription(BufferedSubscription["SqsDelivery"]):
             self._groups[source, group_id] = group
             self._deliverable.append(group)
         message, _ = mapping.decode(raw, source)
-        redelivered = system.get("ApproximateReceiveCount") != "1"
-        group.messages.append(_Received(receipt, native_id, message, redelivered))
+        count = int(system.get("ApproximateReceiveCount") or 0)
+        group.messages.append(_Received(receipt, native_id, message, count or 1, count != 1))
 
     def _drop_lost(self) -> None:
         for group in [group for group in self._groups.values() if not group.is_held]:
@@ -237,6 +245,17 @@ class SqsDelivery:
     def broker_position(self) -> str:
         """Where operators find the message."""
         return f"queue {self._group.source.queue}, message {self.native_id}"
+
+    @property
+    def delivery_count(self) -> int | None:
+        """How often it was received; None if its queue is known to have no redrive policy."""
+        is_known = self._group.source.address in self._subscription.client.receive_limits
+        return None if is_known and self.delivery_limit is None else self._received.receive_count
+
+    @property
+    def delivery_limit(self) -> int | None:
+        """The `maxReceiveCount` of its queue."""
+        return self._subscription.client.receive_limits.get(self._group.source.address)
 
     @property
     def is_partitioned(self) -> bool:
