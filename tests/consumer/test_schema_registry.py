@@ -128,6 +128,70 @@ def test_an_unknown_schema_or_format_is_the_fault_of_the_message(schema_registry
         decode(Message(type="t", topic="t", payload=payload), order_class(schema_registry))
 
 
+GUID_RECORD = b"\1" + bytes(range(20))
+"""The byte 1 announces a schema's GUID, for which older registries have no route."""
+
+
+@pytest.mark.parametrize("page", [b"<html>Sign in</html>", b"", b"[]", b'{"status": "down"}'])
+def test_a_page_of_a_proxy_is_an_outage(schema_registry, page):
+    sent = as_received(encode(order_class(schema_registry)("a", 1)))
+    order = order_class(schema_registry)
+    schema_registry.failure = page
+
+    with pytest.raises(CodecUnavailable):
+        decode(sent, order)
+    with pytest.raises(CodecUnavailable):
+        encode(order("a", 1))
+
+    schema_registry.failure = None
+    assert decode(sent, order) == order("a", 1)
+    assert encode(order("a", 1)).payload == sent.payload
+
+
+@pytest.mark.parametrize("failures", [[True], [True, False] * 20, [True, False, False] * 2])
+def test_an_outage_of_some_requests_is_not_blamed_on_the_record(schema_registry, failures):
+    sent = as_received(encode(order_class(schema_registry)("a", 1)))
+    respond, remaining = schema_registry.respond, iter(failures)
+
+    def respond_or_fail(path, body):
+        if path[0] == "schemas" and next(remaining, False):
+            return 200, b"<html>Maintenance</html>"
+        return respond(path, body)
+
+    schema_registry.respond = respond_or_fail
+
+    with pytest.raises(CodecUnavailable):
+        decode(sent, order_class(schema_registry))
+
+
+@pytest.mark.parametrize("answer", [(404, {"error_code": 404}), (500, b"Error"), (200, b"<html>")])
+def test_a_lookup_that_fails_in_a_working_registry_is_the_fault_of_the_record(
+    schema_registry, answer
+):
+    respond = schema_registry.respond
+    schema_registry.respond = lambda path, body: answer if "guids" in path else respond(path, body)
+
+    with pytest.raises(Undecodable):
+        decode(Message(type="t", topic="t", payload=GUID_RECORD), order_class(schema_registry))
+
+
+async def test_after_a_proxys_page_only_the_malformed_record_is_dead(simple, schema_registry):
+    sender = order_class(schema_registry, avro_key=False)
+    sent = [encode(sender(key, 1), topic="avro-orders") for key in "abc"]
+    sent[1] = replace(sent[1], payload=GUID_RECORD)
+    await simple.publish(*sent)
+    consumer = consumer_of(simple, order_class(schema_registry, avro_key=False, key=None))
+    schema_registry.failure = b"<html>Sign in</html>"
+
+    await simple.consume(
+        consumer.within(observers=[recovering(schema_registry, simple)]),
+        until=until(simple, events.Committed | events.DeadLettered, 3),
+    )
+
+    assert sorted(simple.handled) == [("a", 1, 1), ("c", 1, 1)]
+    assert simple.count(events.DeadLettered) == 1
+
+
 def test_a_producer_with_its_schema_id_needs_no_registry(schema_registry):
     order = order_class(schema_registry)
     before = encode(order("a", 1))

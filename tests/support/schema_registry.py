@@ -16,7 +16,8 @@ class SchemaRegistry:
         self.schemas = []
         self.subjects = {}
         self.failure = None
-        """The status of every response, or "reset" to close each connection."""
+        """The status of every response, "reset" to close each connection, or the bytes of a page
+        that a proxy sends with status 200."""
         self.answering = threading.Event()
         """Requests wait while this is clear."""
         self.answering.set()
@@ -75,12 +76,14 @@ class _Handler(BaseHTTPRequestHandler):
         failure = registry.failure
         if failure == "reset":
             return
-        if failure:
+        if isinstance(failure, bytes):
+            status, document = 200, failure
+        elif failure:
             status, document = failure, {"error_code": failure, "message": "unavailable"}
         else:
             path = [unquote(part) for part in urlsplit(self.path).path.strip("/").split("/")]
             status, document = registry.respond(path, body and json.loads(body))
-        data = json.dumps(document).encode()
+        data = document if isinstance(document, bytes) else json.dumps(document).encode()
         with suppress(ConnectionError):
             self.send_response(status)
             self.send_header("Content-Length", str(len(data)))
