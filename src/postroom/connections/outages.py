@@ -1,4 +1,8 @@
-"""Distinguish database outages from statement errors, by error code."""
+"""Distinguish database outages from statement errors, by error code.
+
+Every check looks inside wrappers: those of SQLAlchemy and Django, and any `raise ... from`, as
+when an engine's `handle_error` listener translates errors.
+"""
 
 import sqlite3
 import struct
@@ -19,11 +23,14 @@ from postroom.connections.sqlstates import (
     DISK_FULL,
     IN_FAILED_TRANSACTION,
     POOLER_ERRORS,
+    client_error,
     conflicting,
     django_cause,
     missing,
     outage_reason,
     sqlstate,
+    unwrap,
+    wrapped_by,
 )
 from postroom.errors import NoTransaction, StoreUnavailable
 from postroom.statement import Statement
@@ -146,7 +153,7 @@ def too_many_connections(error: BaseException) -> bool:
 
 
 def _is_connection_limit(error: BaseException) -> bool:
-    original, code = _original(error), code_of(error)
+    original, code = client_error(error), code_of(error)
     is_libpq = _from("psycopg", original) or _from("psycopg2", original)
     if code in {"08P01", "XX000"} or (code is None and is_libpq):
         return is_connection_limit(original)
@@ -160,7 +167,7 @@ def _is_connection_limit(error: BaseException) -> bool:
 def disk_full(error: BaseException) -> bool:
     """Return whether the error, or one in its `__cause__` chain, means a full database disk."""
     return any(
-        getattr(_original(cause), "sqlite_errorcode", None) in _NO_SPACE
+        getattr(client_error(cause), "sqlite_errorcode", None) in _NO_SPACE
         or code_of(cause) == DISK_FULL
         or mysql_number(cause) in mysql_errors.FULL
         or _mssql_number(cause) in mssql_errors.FULL
@@ -169,8 +176,8 @@ def disk_full(error: BaseException) -> bool:
 
 
 def code_of(error: BaseException) -> str | None:
-    """Return the SQLSTATE of an error, unwrapping those of SQLAlchemy and Django."""
-    return sqlstate(_original(error))
+    """Return the SQLSTATE of an error, or of the one that it wraps."""
+    return sqlstate(client_error(error))
 
 
 def caused_by_server(error: BaseException) -> bool:
@@ -201,7 +208,7 @@ def caused_by_setup(error: BaseException) -> bool:
     """Return whether a table, column, schema or grant is missing."""
     code, mysql, mssql = code_of(error), mysql_number(error), _mssql_number(error)
     if _sqlite_code(error) == sqlite3.SQLITE_ERROR:  # one code for most errors
-        text = str(_original(error))
+        text = str(client_error(error))
         return any(part in text for part in ("no such table", "no such column", "has no column"))
     denied = code == "42501" or mysql in {1044, 1142, 1143} or mssql in {229, 230}
     return denied or missing(code) or mysql in mysql_errors.MISSING or mssql in mssql_errors.MISSING
@@ -209,16 +216,18 @@ def caused_by_setup(error: BaseException) -> bool:
 
 def caused_by_data(error: BaseException) -> bool:
     """Return whether a type, limit, constraint or trigger rejected a statement's values."""
-    original = _original(error)
     return (
         (code_of(error) or "").startswith(("22", "23", "54", "P0"))
         or _sqlite_code(error) in (sqlite3.SQLITE_TOOBIG, sqlite3.SQLITE_CONSTRAINT)
         or mysql_number(error) in mysql_errors.BAD_DATA
         or _mssql_number(error) in mssql_errors.BAD_DATA
-        or isinstance(original, ValueError | OverflowError)
-        or _is(original, "DataError")
-        or _is(original, "IntegrityError")
+        or any(map(_is_data_error, unwrap(error)))
     )
+
+
+def _is_data_error(error: BaseException) -> bool:
+    is_named = _is(error, "DataError") or _is(error, "IntegrityError")
+    return is_named or isinstance(error, ValueError | OverflowError)
 
 
 def failed_statement(error: BaseException) -> str | None:
@@ -229,21 +238,25 @@ def failed_statement(error: BaseException) -> str | None:
 def tag_commit_error(error: Exception) -> None:
     """Name `commit` as the failed statement, unless a flush or a hook before it failed."""
     coded = code_of(error) or _sqlite_code(error) or mysql_number(error) or _mssql_number(error)
-    if (coded or outage(error)) and not getattr(error, "statement", None):
+    # An error that a listener has translated has no `statement`.
+    has_statement = getattr(error, "statement", None) or any(
+        function == "_execute_context" for _, function in _frames(error)
+    )
+    if (coded or outage(error)) and not has_statement:
         vars(error).setdefault(_STATEMENT, "commit")
 
 
 def _sqlite_code(error: BaseException) -> int:
-    return (getattr(_original(error), "sqlite_errorcode", None) or 0) & 0xFF
+    return (getattr(client_error(error), "sqlite_errorcode", None) or 0) & 0xFF
 
 
 def mysql_number(error: BaseException) -> int | None:
-    """Return the number of a MySQL error, unwrapping those of SQLAlchemy and Django."""
-    return mysql_errors.number(_original(error))
+    """Return the number of a MySQL error, or of the one that it wraps."""
+    return mysql_errors.number(client_error(error))
 
 
 def _mssql_number(error: BaseException) -> int | None:
-    return mssql_errors.number(_original(error))
+    return mssql_errors.number(client_error(error))
 
 
 def explain(error: Exception, statement: Statement) -> None:
@@ -252,7 +265,7 @@ def explain(error: Exception, statement: Statement) -> None:
     Errors from SQLAlchemy's preceding flush of the caller's objects are left unchanged. Raises
     NoTransaction if the statement was ignored because the transaction had already failed.
     """
-    original = _original(error)
+    original = client_error(error)
     code = sqlstate(original)
     if code == IN_FAILED_TRANSACTION:
         raise FailedTransaction(FAILED) from error
@@ -273,10 +286,12 @@ def explain(error: Exception, statement: Statement) -> None:
 
 
 def _is_ours(error: Exception, statement: Statement) -> bool:
-    """Return whether SQLAlchemy's failed SQL is the statement, in any style; True if absent."""
-    failed_sql = getattr(error, "statement", None)
-    if not isinstance(failed_sql, str) or _raised_in(error, {"postroom.connections.steps"}):
+    """Return whether SQLAlchemy's failed SQL is the statement, in any style."""
+    if _raised_in(error, {"postroom.connections.steps"}):
         return True
+    failed_sql = getattr(error, "statement", None)
+    if not isinstance(failed_sql, str):  # another client, or a listener has translated the error
+        return not _raised_in(error, {"sqlalchemy.orm.unitofwork"})
     return any(failed_sql == translate(statement.sql, style)[0] for style in STYLES)
 
 
@@ -289,13 +304,7 @@ def _causes(error: BaseException) -> Iterator[BaseException]:
         yield cause
         # The errors "connection closed" and "no such savepoint" have the real cause as context.
         follows = _is(cause, "InterfaceError") or lost_savepoint(cause)
-        cause = cause.__cause__ or (cause.__context__ if follows else None)
-
-
-def _original(error: BaseException) -> BaseException:
-    """Return the driver's error that SQLAlchemy or Django has wrapped, or the error itself."""
-    original = getattr(error, "orig", None) or django_cause(error)
-    return original if isinstance(original, BaseException) else error
+        cause = wrapped_by(cause) or (cause.__context__ if follows else None)
 
 
 def _reason(error: BaseException) -> str | None:

@@ -9,7 +9,7 @@ from functools import partial
 from typing import Any, TypeVar
 
 from sqlalchemy import Connection, Engine, QueuePool, event
-from sqlalchemy.exc import DBAPIError, InvalidRequestError, MissingGreenlet, UnboundExecutionError
+from sqlalchemy.exc import InvalidRequestError, MissingGreenlet, UnboundExecutionError
 from sqlalchemy.ext.asyncio import AsyncConnection, AsyncEngine, AsyncSession, async_scoped_session
 from sqlalchemy.orm import Session, scoped_session
 from sqlalchemy.util import greenlet_spawn
@@ -209,7 +209,7 @@ class _FirstError:
     def raised(self) -> Iterator[None]:
         try:
             yield
-        except DBAPIError as error:
+        except Exception as error:
             if self._error is None or self._error is error or not lost_savepoint(error):
                 raise
             self._error.add_note(ENDED)
@@ -375,7 +375,7 @@ def check_after_listeners(caller: Caller | AsyncCaller) -> list[Callable[[], Non
 def _require_committable(connection: Connection) -> None:
     try:
         _require_healthy(connection)
-    except DBAPIError as error:
+    except Exception as error:
         if code_of(error) == IN_FAILED_TRANSACTION:
             raise FailedTransaction(
                 "a before_commit listener continued after a failed statement, so nothing can be "

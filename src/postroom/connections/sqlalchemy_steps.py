@@ -2,7 +2,7 @@
 
 import threading
 from functools import partial
-from typing import Any
+from typing import Any, cast
 from weakref import WeakSet
 
 from sqlalchemy import Connection, event
@@ -68,6 +68,8 @@ def _watch(dialect: Dialect) -> None:
     with _watching:
         if dialect not in _watched:
             event.listen(dialect, "handle_error", _note_rollback)
+            # Call it first: SQLAlchemy skips the listeners after one that raises its own error.
+            cast("Any", dialect.dispatch.handle_error).listeners.rotate(1)
             _watched.add(dialect)
 
 

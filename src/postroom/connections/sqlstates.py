@@ -1,8 +1,11 @@
 """Classify database errors by SQLSTATE."""
 
+from collections.abc import Iterator
+
 from postroom._internal.credentials import DATABASE_REFUSED
 from postroom.connections import mssql_errors, mysql_errors
 from postroom.connections.logins import is_rejected_login
+from postroom.errors import PostroomError
 
 IN_FAILED_TRANSACTION = "25P02"
 _POOLER_ERROR = "08P01"
@@ -46,6 +49,44 @@ _CLASSES = {
     "58": "the database server had a system or I/O error",
 }
 _MISSING = {"42P01", "42703", "3F000"}
+_CLIENTS = {"sqlite3", "psycopg", "psycopg2", "asyncpg"}
+
+
+def wrapped_by(error: BaseException) -> BaseException | None:
+    """Return the error that SQLAlchemy, Django or the application has turned into this one."""
+    original = getattr(error, "orig", None)
+    return original if isinstance(original, BaseException) else error.__cause__
+
+
+def unwrap(error: BaseException) -> Iterator[BaseException]:
+    """Yield the error and those that it wraps, down to the database client's own.
+
+    It also ends at an error of Postroom, which has already decided what its cause means.
+    """
+    seen: set[int] = set()
+    current: BaseException | None = error
+    while current is not None and id(current) not in seen:
+        seen.add(id(current))
+        yield current
+        if isinstance(current, PostroomError) or _is_from_client(current):
+            return
+        current = wrapped_by(current)
+
+
+def client_error(error: BaseException) -> BaseException:
+    """Return the database client's own error inside any wrappers, or else the error itself."""
+    *_, innermost = unwrap(error)
+    return innermost if _is_from_client(innermost) else error
+
+
+def _is_from_client(error: BaseException) -> bool:
+    packages = {base.__module__.partition(".")[0] for base in type(error).__mro__}
+    return (
+        not packages.isdisjoint(_CLIENTS)
+        or mysql_errors.is_mysql(error)
+        or mssql_errors.is_mssql(error)
+        or any(isinstance(getattr(error, name, None), str) for name in ("sqlstate", "pgcode"))
+    )
 
 
 def sqlstate(error: BaseException) -> str | None:
@@ -90,6 +131,7 @@ def is_transient(error: BaseException | None) -> bool:
     """
     if error is None:
         return False
+    error = client_error(error)
     if (code := sqlstate(error)) is None:
         return (
             mysql_errors.number(error) in mysql_errors.TRANSIENT
