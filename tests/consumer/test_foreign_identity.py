@@ -3,6 +3,7 @@
 import gzip
 import json
 from dataclasses import dataclass, replace
+from datetime import timedelta
 from types import SimpleNamespace
 from uuid import UUID
 
@@ -671,7 +672,9 @@ async def test_a_new_subscription_does_not_shorten_the_backoff_of_an_open_delive
             raise LookupError
 
     simple.invoke = invoke
-    options = {"mode": "broker", "concurrency": 1, "probe": SHORT.backoff, **RULES}
+    # The pause outlasts a third of the lease, and so ends the subscription.
+    probe = replace(SHORT.backoff, initial=timedelta(seconds=0.6))
+    options = {"mode": "broker", "concurrency": 1, "probe": probe, "lease": 0.3, **RULES}
     consumer = consumer_of(simple, errors={LookupError: "pause"}, **options)
     await simple.publish(foreign("created", "a", 1), foreign("created", "b", 1))
 

@@ -205,7 +205,7 @@ def pausing(times: int) -> Invoked:
 
 
 async def test_nothing_is_stored_past_what_could_not_be(simple: Billing) -> None:
-    """It comes again when the subscription is left, and goes first."""
+    """It waits for the end of the pause, and goes first."""
     orders = [replace(_message(OrderPlaced("ann", n)), key=None) for n in range(2)]
     await simple.publish(*orders)
     away = iter([True])
@@ -225,7 +225,7 @@ async def test_nothing_is_stored_past_what_could_not_be(simple: Billing) -> None
 
     async with simple.broker.subscribe(topics, group=made.name, prefetch=2) as deliveries:
         writer.add(await anext(deliveries))
-        await acks.subscription.ended
+        await acks.subscription.paused.wait()
         writer.add(await anext(deliveries))
         await asyncio.sleep(0)
         await writer.end()

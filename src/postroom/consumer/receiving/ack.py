@@ -12,19 +12,33 @@ from postroom.message import Message
 
 
 class SubscriptionState:
-    """Signals that the current subscription must end, and why; the first reason wins."""
+    """Signals that the current subscription must pause or end, and why; the first reason wins."""
 
     def __init__(self) -> None:
+        self.progressed = False
+        """Whether the broker has received the result of any delivery since the last pause."""
         self.reset()
 
     def reset(self) -> None:
         """Prepare for the next subscription."""
         self.ended: asyncio.Future[str] = asyncio.get_running_loop().create_future()
         """Resolves to the reason, or fails with a permanent error."""
-        self.progressed = False
-        """Whether the broker has received the result of any delivery of this subscription."""
+        self.paused = asyncio.Event()
+        """Set while the subscription keeps its deliveries, and starts none of them."""
+        self.outage: str | None = None
+        """The reason for the pause, unless it is only an operator's."""
         self.is_left = False
         """Whether a stop has left its running deliveries to other processes."""
+
+    def pause(self, outage: str | None) -> None:
+        """Wait in place, because of this outage or else for an operator."""
+        self.outage = self.outage or outage
+        self.paused.set()
+
+    def resume(self) -> None:
+        """End the pause."""
+        self.outage = None
+        self.paused.clear()
 
     def end(self, reason: str) -> None:
         """End the subscription because of a transient problem."""
@@ -47,7 +61,7 @@ class SubscriptionState:
 
 
 class Acknowledger:
-    """Acknowledges or requeues deliveries; ends the subscription if the broker is unreachable."""
+    """Acknowledges deliveries; ends the subscription if the broker is unreachable."""
 
     def __init__(self, consumer: str, observers: Observers) -> None:
         self._consumer = consumer
@@ -76,21 +90,14 @@ class Acknowledger:
     def _acknowledged(self, message: Message) -> events.Acknowledged:
         return events.Acknowledged(consumer=self._consumer, message=message)
 
-    async def requeue(self, delivery: Delivery, reason: str) -> None:
-        """Requeue the delivery without counting an attempt, and end the subscription."""
-        await self.send(delivery, delivery.release(), is_progress=False)
-        self.subscription.end(reason)
-
-    async def send(
-        self, delivery: Delivery, reply: Awaitable[None], *, is_progress: bool = True
-    ) -> bool:
+    async def send(self, delivery: Delivery, reply: Awaitable[None]) -> bool:
         """Await an `ack`, `retry`, `release` or `reject`; return whether it succeeded."""
         try:
             await reply
         except (DeliveryLost, BrokerUnavailable) as error:
             self.report_lost(delivery, error)
             return False
-        self.subscription.progressed |= is_progress
+        self.subscription.progressed = True
         return True
 
     def report_lost(self, delivery: Delivery, error: PostroomError) -> None:

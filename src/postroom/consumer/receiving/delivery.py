@@ -97,11 +97,14 @@ class DeliveryProcessor:
         """By id: the attempts that the broker has not counted; an eviction restarts the count."""
         self._retry_at = BoundedCache[str, float]()
         """By id: when an open delivery is due, because a new subscription redelivers it at once."""
+        self._interrupted = BoundedCache[str, bool]()
+        """By id: the messages whose attempt a pause has interrupted, possibly in its commit."""
 
-    async def work(self, delivery: Delivery, backlog: Backlog) -> bool | timedelta:
+    async def work(self, delivery: Delivery, backlog: Backlog) -> bool | timedelta | Unavailable:
         """Process a delivery of the current subscription; return whether its key may continue.
 
         A delay means that the delivery is still open, and must be passed again after that time.
+        So does `Unavailable`, which pauses the subscription, for the end of that pause.
         """
         with self._acks.subscription.ending_on_error():
             if is_revoked(delivery):
@@ -112,7 +115,14 @@ class DeliveryProcessor:
             result = await self._process(delivery, backlog, may_wait=self._broker_retries)
         if isinstance(result, Locked):
             return result.delay
+        if isinstance(result, Unavailable):
+            self._interrupted[delivery.message.id] = True
+            self._acks.subscription.pause(None if result is NOT_ADMITTED else result.reason)
+            return result
         return result not in (Result.FAILED, Result.RETURNED)
+
+    def _is_repeated(self, delivery: Delivery) -> bool:
+        return delivery.redelivered or delivery.message.id in self._interrupted
 
     def _remaining_delay(self, delivery: Delivery) -> timedelta | None:
         seconds = self._retry_at.get(delivery.message.id, 0) - asyncio.get_running_loop().time()
@@ -132,7 +142,7 @@ class DeliveryProcessor:
         for index, delivery in enumerate(deliveries):
             may_share = index not in known and self._may_share_batch(delivery)
             messages.append(delivery.message if may_share else None)
-            if delivery.redelivered:
+            if self._is_repeated(delivery):
                 recovered[index] = delivery.message.id
         with self._acks.subscription.ending_on_error():
             try:
@@ -150,23 +160,24 @@ class DeliveryProcessor:
 
     async def process(self, delivery: Delivery) -> Result:
         """Handle the delivery, report the result to the broker, and return it."""
-        reason = await self._database.verify_begin()
-        if reason is not None:
-            return await self._requeue(delivery, reason)
+        if await self._database.verify_begin() is not None:
+            return await self._release(delivery)
         error = identity_error(delivery)
         if error is not None and error.action == "ignore":
             await self._acks.ack(delivery)
             return Result.DONE
         if error is not None and error.action != "dead":
-            return await self._requeue(delivery, error.reason)
+            return await self._release(delivery)
         result = await self._process(delivery, NO_BACKLOG)
-        if isinstance(result, Locked):
-            return await self._requeue(delivery, f"a message waits, because {result.reason}")
-        return result
+        return result if isinstance(result, Result) else await self._release(delivery)
+
+    async def _release(self, delivery: Delivery) -> Result:
+        await self._acks.send(delivery, delivery.release())
+        return Result.RETURNED
 
     async def _process(
         self, delivery: Delivery, backlog: Backlog, *, may_wait: bool = False
-    ) -> Result | Locked:
+    ) -> Result | Locked | Unavailable:
         message = delivery.message
         attempt = delivery.attempt
         if attempt is None or self._failed_attempts:
@@ -196,7 +207,7 @@ class DeliveryProcessor:
 
         return Admission(is_open, self._admission.slots)
 
-    async def _expire(self, delivery: Delivery, attempt: int) -> Result:
+    async def _expire(self, delivery: Delivery, attempt: int) -> Result | Unavailable:
         """Make it a dead letter; in the inbox, the store's clock has the last word."""
         if self._broker_retries:
             return await self._dead_letter(delivery, EXPIRED.error, None)
@@ -204,15 +215,16 @@ class DeliveryProcessor:
 
     async def _attempt(
         self, delivery: Delivery, attempt: int, backlog: Backlog, *, may_wait: bool
-    ) -> Result | Locked:
+    ) -> Result | Locked | Unavailable:
         message = delivery.message
+        is_repeated = self._is_repeated(delivery)
         request = Attempt(
             message,
             self._options.handlers.find(message),
             attempt,
             admission=self._admission_of([delivery]),
-            is_recovered=delivery.redelivered,
-            name=stable_name(delivery) if delivery.redelivered else None,
+            is_recovered=is_repeated,
+            name=stable_name(delivery) if is_repeated else None,
             is_head=self._is_head,
             backlog=backlog,
         )
@@ -229,15 +241,16 @@ class DeliveryProcessor:
 
     async def _answer(
         self, delivery: Delivery, outcome: AttemptOutcome, attempt: int, *, may_wait: bool
-    ) -> Result | Locked:
+    ) -> Result | Locked | Unavailable:
         message = delivery.message
         match outcome:
             case Result():
                 self._failed_attempts.pop(message.id, None)
+                self._interrupted.pop(message.id, None)
                 await self._acks.ack(delivery)
                 return outcome
-            case Unavailable(reason=reason):
-                return await self._requeue(delivery, reason)
+            case Unavailable():
+                return outcome
             case Failed(error=error):
                 settle = self._wait_or_fail if may_wait else self._failed
                 return await settle(delivery, error, attempt)
@@ -247,13 +260,13 @@ class DeliveryProcessor:
             case _:
                 assert_never(outcome)
 
-    async def _skip_if_known(self, delivery: Delivery) -> Result | None:
+    async def _skip_if_known(self, delivery: Delivery) -> Result | Unavailable | None:
         """Acknowledge a delivery that the inbox has under its former id; None if it is new."""
         try:
             if not await known_by_former_id(self._options, self._database, [delivery]):
                 return None
         except StoreUnavailable as error:
-            return await self._requeue(delivery, error.reason)
+            return Unavailable(error.reason)
         self._emit(events.Duplicate(consumer=self._consumer, message=delivery.message))
         await self._acks.ack(delivery)
         return Result.DUPLICATE
@@ -279,12 +292,12 @@ class DeliveryProcessor:
             return False
         if message.expires_at is not None and message.expires_at <= self._now():
             return False
-        return not delivery.redelivered or not (
+        return not self._is_repeated(delivery) or not (
             # It may have failed before, if the broker does the retries or once did.
             self._broker_retries or delivery.attempt not in {None, 1} or stable_name(delivery)
         )
 
-    async def _leave_to_inbox(self, delivery: Delivery, attempt: int) -> Result:
+    async def _leave_to_inbox(self, delivery: Delivery, attempt: int) -> Result | Unavailable:
         """Store a message unattempted, unless it is stored already, and acknowledge it."""
         row = Kept(self._consumer, message_to_store(delivery))
         try:
@@ -294,19 +307,15 @@ class DeliveryProcessor:
             if reason is None:
                 hide_if_sensitive(failure, [delivery.message])
                 return await self._return_to_broker(delivery, failure, attempt)
-            return await self._requeue(delivery, printable(reason))
+            return Unavailable(printable(reason))
         event = events.Stored if stored else events.Duplicate
         self._emit(event(consumer=self._consumer, message=delivery.message))
         await self._acks.ack(delivery)
         return Result.STORED if stored else Result.DUPLICATE
 
-    async def _requeue(self, delivery: Delivery, reason: str) -> Result:
-        await self._acks.requeue(delivery, reason)
-        return Result.RETURNED
-
     async def _wait_or_fail(
         self, delivery: Delivery, error: BaseException, attempt: int
-    ) -> Result | Locked:
+    ) -> Result | Locked | Unavailable:
         """Keep the delivery open for a retry that the broker would count, or let its key pass."""
         is_uncounted = isinstance(error, RetryAfter) and not error.count_attempt
         is_key_local = isinstance(delivery, IdentifiedDelivery) and not delivery.has_broker_key
@@ -322,13 +331,15 @@ class DeliveryProcessor:
                 return Locked(retry.delay)
         return await self._failed(delivery, error, attempt)
 
-    async def _failed(self, delivery: Delivery, error: BaseException, attempt: int) -> Result:
+    async def _failed(
+        self, delivery: Delivery, error: BaseException, attempt: int
+    ) -> Result | Unavailable:
         settle = self._return_to_broker if self._broker_retries else self._store_in_inbox
         result, message = await settle(delivery, error, attempt), delivery.message
         if result is Result.FAILED:
             if delivery.attempt is None:
                 self._failed_attempts[message.id] = attempt
-        elif result is not Result.RETURNED:
+        elif not isinstance(result, Unavailable):
             self._failed_attempts.pop(message.id, None)
             # A stored message is retried from the inbox, so keep its error history.
             if result is not Result.STORED:
@@ -337,7 +348,7 @@ class DeliveryProcessor:
 
     async def _store_in_inbox(
         self, delivery: Delivery, error: BaseException, attempt: int
-    ) -> Result:
+    ) -> Result | Unavailable:
         """Store a failed message with its outcome, and acknowledge the delivery.
 
         If a concurrent delivery of it took effect meanwhile, it counts as a duplicate. If the
@@ -355,7 +366,7 @@ class DeliveryProcessor:
                 hide_if_sensitive(failure, [message])
                 note = f" (the inbox cannot store it: {reason_without_sql(failure)})"
                 return await self._return_to_broker(delivery, error, attempt, note)
-            return await self._requeue(delivery, printable(reason))
+            return Unavailable(printable(reason))
         if not stored and message.id in self._active.stored:
             # It was stored while it ran, so the inbox worker makes the next attempt at once.
             if isinstance(error, RetryAfter | CancelledByRequest):
@@ -379,11 +390,11 @@ class DeliveryProcessor:
 
     async def _return_to_broker(
         self, delivery: Delivery, error: BaseException, attempt: int, note: str = ""
-    ) -> Result:
+    ) -> Result | Unavailable:
         """Have the broker retry, requeue or dead-letter a failed message."""
         if isinstance(error, AmbiguousError):
             # Most brokers would count anything but a release as an attempt.
-            return await self._requeue(delivery, str(error))
+            return Unavailable(str(error))
         outcome = self._failures.decide(error, attempt, reason_of(error) + note)
         if isinstance(outcome, Dead):
             return await self._dead_letter(delivery, outcome.error, error)
@@ -434,11 +445,26 @@ class StoreFirstWriter:
         self._arrived: deque[Delivery] = deque()
         self._task: asyncio.Task[None] | None = None
         self._stopping = False
+        self._is_paused = False
 
     def add(self, delivery: Delivery) -> None:
         """Accept a delivery."""
         self._arrived.append(delivery)
-        if self._task is None:
+        self._start()
+
+    async def pause(self, *, within: float | None = None) -> None:
+        """Keep all deliveries, and wait up to `within` seconds for the current transaction."""
+        self._is_paused = True
+        if self._task is not None:
+            await asyncio.wait((self._task,), timeout=within)
+
+    def resume(self) -> None:
+        """Continue with the deliveries that were kept."""
+        self._is_paused = False
+        self._start()
+
+    def _start(self) -> None:
+        if self._task is None and not self._is_paused:
             self._task = self._active.start(self._drain())
 
     def pending(self) -> Sequence[Delivery]:
@@ -454,27 +480,25 @@ class StoreFirstWriter:
 
     async def _drain(self) -> None:
         try:
-            while self._arrived and not self._stopping:
-                deliveries = list(islice(self._arrived, _MAX_STORED))
+            while self._arrived and not (self._stopping or self._is_paused):
                 owned = []
-                for delivery in deliveries:
+                for delivery in list(islice(self._arrived, _MAX_STORED)):
                     if not is_revoked(delivery):
                         owned.append(delivery)
                     elif not self._stopping:  # in an outage, each release could take a timeout
+                        self._arrived.remove(delivery)
                         await _drop_revoked(delivery)
                 if owned:
                     await self._store(owned)
-                for _ in deliveries:
-                    self._arrived.popleft()
         except Exception as error:
             # Later deliveries of this subscription must not be stored ahead of these.
-            self._stopping = True
+            self._is_paused = True
             if isinstance(error, BrokerError):
                 self._acks.subscription.end(error.reason)
             elif (reason := outage(error)) is None:
                 self._acks.subscription.fail(error)
             else:
-                self._acks.subscription.end(reason)
+                self._acks.subscription.pause(reason)
         finally:
             self._task = None
 
@@ -494,9 +518,11 @@ class StoreFirstWriter:
             if len(deliveries) > 1:
                 for delivery in deliveries:
                     await self._store([delivery])
+                return
             # The database works but rejects this row, so dead-letter it in the broker.
-            elif await acks.send(first, first.reject(reason_without_sql(error))):
+            if await acks.send(first, first.reject(reason_without_sql(error))):
                 acks.observers.emit(dead_event(self._options.name, first.message, error))
+            self._arrived.remove(first)
             return
         for index in known:
             acks.observers.emit(
@@ -507,6 +533,7 @@ class StoreFirstWriter:
         # Afterwards, so that a slow ack does not delay the events of rows that are committed.
         for delivery in deliveries:
             await acks.ack(delivery)
+            self._arrived.remove(delivery)
 
 
 async def _drop_revoked(delivery: Delivery) -> Result:

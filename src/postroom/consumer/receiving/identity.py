@@ -105,6 +105,16 @@ class IdentifiedDelivery:
         return is_revoked(self._delivery)
 
     @property
+    def delivery_count(self) -> int | None:
+        """See `Counted`."""
+        return delivery_count(self._delivery)
+
+    @property
+    def delivery_limit(self) -> int | None:
+        """See `Counted`."""
+        return delivery_limit(self._delivery)
+
+    @property
     def acks_locally(self) -> bool:
         """Whether `ack` never waits for the broker."""
         return getattr(self._delivery, "acks_locally", False)
@@ -174,6 +184,16 @@ def identity_error(delivery: Delivery) -> UnidentifiedError | None:
 def is_revoked(delivery: Delivery) -> bool:
     """Return whether the broker has given the delivery's partition to another process."""
     return getattr(delivery, "is_revoked", False)
+
+
+def delivery_count(delivery: Delivery) -> int | None:
+    """Return how often the broker has delivered the message; None if it has no delivery limit."""
+    return getattr(delivery, "delivery_count", None)
+
+
+def delivery_limit(delivery: Delivery) -> int | None:
+    """Return how often the broker delivers the message at most, if that is known."""
+    return getattr(delivery, "delivery_limit", None)
 
 
 def message_to_store(delivery: Delivery) -> Message:

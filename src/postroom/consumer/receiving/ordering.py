@@ -12,7 +12,7 @@ from postroom.broker import Delivery
 from postroom.consumer.attempts.active import ActiveTasks, Job
 from postroom.consumer.attempts.admission import Slot
 from postroom.consumer.failures import reason_of
-from postroom.consumer.result import BatchOutcome, Split
+from postroom.consumer.result import BatchOutcome, Split, Unavailable
 from postroom.consumer.transactions.commit_check import Backlog
 from postroom.errors import BrokerUnavailable, DeliveryLost
 
@@ -41,7 +41,7 @@ class KeyScheduler:
 
     def __init__(
         self,
-        work: Callable[[Delivery, Backlog], Awaitable[bool | timedelta]],
+        work: Callable[[Delivery, Backlog], Awaitable[bool | timedelta | Unavailable]],
         *,
         capacity: asyncio.Semaphore,
         end_subscription: Callable[[str], None],
@@ -53,6 +53,7 @@ class KeyScheduler:
         """Pass each delivery to `work`, which returns whether its key may continue.
 
         If it returns a delay, the key waits for that long and the delivery is passed again.
+        After `Unavailable`, nothing starts until `resume`, which passes the delivery again.
         `capacity` limits the concurrency. `end_subscription` is called with the reason after an
         error, or a release that did not reach the broker. Up to `batch` deliveries go to
         `batch_work` first. `staggers` is for handlers that run on the event loop.
@@ -75,6 +76,7 @@ class KeyScheduler:
         self._staggers = staggers
         self._starting = 0
         self._stopping = False
+        self._is_paused = False
         self._waits: set[asyncio.Task[None]] = set()
         """Tasks that only wait, and then free slots."""
         for job in self._active.jobs:
@@ -88,6 +90,17 @@ class KeyScheduler:
         slot = slot_of(delivery)
         if self._batch == 1 and slot not in self._queued:
             self._ready.add(slot)
+        self._schedule()
+
+    async def pause(self, *, within: float | None = None) -> None:
+        """Keep all deliveries, start none of them, and wait up to `within` seconds for the rest."""
+        self._is_paused = True
+        if running := self._tasks & {job.task for job in self._active.jobs}:
+            await asyncio.wait(running, timeout=within)
+
+    def resume(self) -> None:
+        """Continue with the deliveries that were kept, in their order."""
+        self._is_paused = False
         self._schedule()
 
     async def end(self, *, within: float | None = None) -> None:
@@ -128,6 +141,15 @@ class KeyScheduler:
         finally:
             self._offloading.pop(slot).set()
 
+    async def offload_paused(self, take: Callable[[Sequence[Delivery]], Awaitable[bool]]) -> bool:
+        """During a pause, do the same with the deliveries of all slots that are not busy."""
+        idle = [delivery for delivery in self._arrived if slot_of(delivery) not in self._queued]
+        if not idle or not await take(idle):
+            return False
+        taken = set(map(id, idle))
+        self._arrived = deque(delivery for delivery in self._arrived if id(delivery) not in taken)
+        return True
+
     async def _offloaded(self, slots: Collection[Hashable]) -> None:
         """Wait for `offload`: a later message must not run before those are stored."""
         while busy := [done for slot, done in self._offloading.items() if slot in slots]:
@@ -144,7 +166,9 @@ class KeyScheduler:
         self._schedule()
 
     def _schedule(self) -> None:
-        while self._waiting * self._batch < len(self._arrived) and not self._stopping:
+        if self._stopping or self._is_paused:
+            return
+        while self._waiting * self._batch < len(self._arrived):
             self._waiting += 1
             task = self._active.start(self._run_next())
             self._tasks.add(task)
@@ -162,6 +186,8 @@ class KeyScheduler:
             if self._staggers:
                 await self._stagger()
             self._waiting -= 1
+            if self._is_paused:
+                return
             taken = self._take()
             keys = {slot_of(delivery) for delivery in taken}
             task = cast("asyncio.Task[None]", asyncio.current_task())
@@ -211,6 +237,11 @@ class KeyScheduler:
         """Handle the batch, splitting it on failure; keys that may not continue are dropped."""
         parts = deque([taken])
         while parts and not self._stopping:
+            if self._is_paused:
+                await self._offloaded(keys)
+                for delivery in reversed([*chain(*parts)]):
+                    self._queued[slot_of(delivery)].insert(0, delivery)
+                return
             part = parts.popleft()
             if len(part) > 1 and self._batch_work is not None:
                 outcome = await self._batch_work(part)
@@ -231,6 +262,10 @@ class KeyScheduler:
         self._ready.discard(slot)
         backlog = Backlog(self._ready.__len__, capacity.free)
         result = await self._work(delivery, backlog)
+        if isinstance(result, Unavailable):
+            self._is_paused = True
+            later_parts.appendleft([delivery])
+            return
         key = delivery.message.key
         if result is True or (result is False and key is None):
             return

@@ -10,12 +10,8 @@ from postroom.consumer.attempts.active import Job
 from postroom.consumer.attempts.shared import SharedParts
 from postroom.consumer.failures import warning
 from postroom.consumer.receiving.ack import Acknowledger
-from postroom.consumer.receiving.delivery import (
-    stored_event,
-    stored_row,
-)
-from postroom.consumer.receiving.former_ids import known_by_former_id
-from postroom.consumer.receiving.identity import is_revoked
+from postroom.consumer.receiving.held import HeldDeliveries, may_return
+from postroom.consumer.receiving.identity import delivery_count
 from postroom.consumer.receiving.ordering import KeyScheduler, slot_of
 from postroom.store import driver_of
 
@@ -34,19 +30,19 @@ class StallMonitor:
 
     Those messages are unacknowledged, so in the end they fill the prefetch window and nothing else
     arrives. The mode `direct` moves them to the inbox. The mode `broker` stores nothing, so it
-    subscribes again with a larger window.
+    widens the window: in place if the driver can, or else by subscribing again.
     """
 
-    def __init__(self, parts: SharedParts, acks: Acknowledger) -> None:
+    def __init__(self, parts: SharedParts, acks: Acknowledger, held: HeldDeliveries) -> None:
         self._options = parts.options
-        self._database = parts.database
+        self._held = held
         self._acks = acks
         self._active = parts.active
         self._running = parts.running
         per_handler = max(8, parts.options.batch * 2)
         self._normal = parts.options.prefetch or parts.options.concurrency * per_handler
         self.prefetch = self._normal
-        """The window of the next subscription."""
+        """The window of this subscription, and of the next."""
         self._last_stall = 0.0
         self._reported: set[Job] = set()
 
@@ -57,6 +53,8 @@ class StallMonitor:
         while True:
             await asyncio.sleep(delay)
             delay = min(delay * 2, threshold / 4)
+            if self._acks.subscription.paused.is_set():
+                continue
             now = time.monotonic()
             attempts = self._running.stalled_by_id()
             stalled = {
@@ -70,7 +68,7 @@ class StallMonitor:
                 if await self._relieve(work, stalled):
                     delay = _NEXT_CHECK
             elif self.prefetch > self._normal and now - self._last_stall > _SHRINK_AFTER:
-                self._resize(self._normal)
+                await self._shrink(work)
 
     async def _relieve(self, work: KeyScheduler, stalled: set[Job]) -> bool:
         """Act if half of the window waits for these jobs; return whether messages were moved."""
@@ -85,7 +83,7 @@ class StallMonitor:
         if has_running_handler and driver_of(self._options.store) == "sqlite":
             return False  # the handler holds the only write lock
         if self._options.mode == "broker":
-            self._widen(waiting)
+            await self._widen(waiting)
             return False
         moved = False
         for job in stalled:
@@ -96,34 +94,34 @@ class StallMonitor:
 
     async def _store(self, job: Job, waiting: Sequence[Delivery]) -> bool:
         """Store and acknowledge what waits for one key; return False if that failed."""
-        if any(map(is_revoked, waiting)):
-            return False
         # The running messages go first, so that the order holds if they fail or the process dies.
         running = [
             delivery for delivery in job.deliveries if slot_of(delivery) == slot_of(waiting[0])
         ]
-        for delivery in running:
-            self._active.note_stored(delivery.message.id, job.task)
-        rows = [stored_row(self._options, delivery) for delivery in (*running, *waiting)]
-        try:
-            if await known_by_former_id(self._options, self._database, [*running, *waiting]):
-                return False  # stored under the sender's id, it would take effect again
-            await self._database.write(self._options.store.keep(rows))
-        except Exception:
-            return False  # they keep waiting; the inbox worker reports an outage
-        for delivery in waiting:
-            self._acks.observers.emit(stored_event(self._options.name, delivery))
-        for delivery in waiting:
-            await self._acks.ack(delivery)
+        return await self._held.store(waiting, running, job.task)
+
+    async def _widen(self, waiting: Sequence[Delivery]) -> None:
+        size = sum(len(delivery.message.payload) for delivery in waiting) // len(waiting) + 1
+        largest = min(_MAX_PREFETCH, _MAX_BYTES // size)
+        wider = min(self.prefetch * _GROWTH, _MAX_PREFETCH)
+        if self._options.prefetch is not None or not self.prefetch < wider <= largest:
+            return
+        if not await self._resize_in_place(wider):
+            # One step, if each would cost the messages a delivery.
+            self._subscribe_again(largest if any(map(delivery_count, waiting)) else wider)
+
+    async def _shrink(self, work: KeyScheduler) -> None:
+        if not await self._resize_in_place(self._normal) and all(map(may_return, work.pending())):
+            self._subscribe_again(self._normal)
+
+    async def _resize_in_place(self, prefetch: int) -> bool:
+        resize = getattr(self._running.deliveries, "resize", None)  # see `Resizable`
+        if resize is None or not await resize(prefetch):
+            return False
+        self.prefetch = prefetch
         return True
 
-    def _widen(self, waiting: Sequence[Delivery]) -> None:
-        size = sum(len(delivery.message.payload) for delivery in waiting) // len(waiting) + 1
-        wider = min(self.prefetch * _GROWTH, _MAX_PREFETCH)
-        if self._options.prefetch is None and self.prefetch < wider <= _MAX_BYTES // size:
-            self._resize(wider)
-
-    def _resize(self, prefetch: int) -> None:
+    def _subscribe_again(self, prefetch: int) -> None:
         if not self._acks.subscription.ended.done():
             self.prefetch = prefetch
             self._acks.subscription.end(f"subscribing again with a prefetch of {prefetch}")

@@ -1,7 +1,7 @@
 """Keep a subscription alive through outages of the broker and of the consumer's database."""
 
 import asyncio
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
 from datetime import timedelta
 
@@ -18,6 +18,7 @@ from postroom.consumer.receiving.delivery import (
     DeliveryProcessor,
     StoreFirstWriter,
 )
+from postroom.consumer.receiving.held import HeldDeliveries
 from postroom.consumer.receiving.identifier import Identifier
 from postroom.consumer.receiving.identity import identity_error
 from postroom.consumer.receiving.ordering import KeyScheduler
@@ -26,10 +27,14 @@ from postroom.errors import BrokerUnavailable, CodecUnavailable, StoreError, Sto
 from postroom.store import Store
 
 _BY_OPERATOR = "an operator paused the consumer"
+_Worker = KeyScheduler | StoreFirstWriter
 
 
 class Subscription:
-    """Subscribes, and resubscribes after an outage without costing any message an attempt."""
+    """Waits out an outage in place, and resubscribes if the subscription has ended meanwhile.
+
+    Neither costs a message an attempt. `HeldDeliveries` decides when a pause unsubscribes.
+    """
 
     def __init__(
         self,
@@ -51,12 +56,17 @@ class Subscription:
         self._running = parts.running
         self._state = acks.subscription
         self._observers = acks.observers
-        self._stalls = StallMonitor(parts, acks)
+        self._held = HeldDeliveries(parts, acks)
+        self._stalls = StallMonitor(parts, acks, self._held)
         self._catch_up = catch_up
         self._operator_pause = parts.database.pause
         self._clock = StoreClock(parts.options.clock)
         self._has_subscribed = False
         self._paused = False
+        self._failures = 0
+        """The pauses and failed probes since the consumer last made progress."""
+        self._unidentified: list[Delivery] = []
+        """The delivery that waits for its rules, if any."""
         self._ending = False
         """Whether the subscription has stopped receiving, and waits for its handlers."""
 
@@ -67,26 +77,23 @@ class Subscription:
 
         `prepare` runs before the first subscription, once the database can be used.
         """
-        failures = 0
         self._options.introduce_to(broker)
         checks = SubscriptionChecks(self._options, broker, self._observers)
         reason = await unless_stopped(self._probe(), stop)
         if reason is not None:
-            failures = await self._pause(reason, 1, stop)
+            await self._pause(reason, stop)
         while not stop.is_set():
             try:
                 await unless_stopped(prepare(), stop)
                 break
             except CodecUnavailable as error:
-                failures = await self._pause(error.reason, failures + 1, stop)
+                await self._pause(error.reason, stop)
         while not stop.is_set():
             reason = await self._consume(broker, checks, stop)
             if reason is None:
                 break
-            if reason == _BY_OPERATOR:
-                continue
-            failures = 1 if self._state.progressed else failures + 1
-            failures = await self._pause(reason, failures, stop)
+            if reason != _BY_OPERATOR:
+                await self._pause(reason, stop)
 
     async def _probe(self) -> str | None:
         """Return why the database cannot be used; a pool can wait half a minute to connect."""
@@ -118,6 +125,7 @@ class Subscription:
         state = self._state
         state.reset()
         self._ending = False
+        self._unidentified = []
         with self._clock.as_current():
             receiving = asyncio.ensure_future(self._receive(broker, checks, stop))
         refreshing = asyncio.ensure_future(self._refresh_clock())
@@ -155,13 +163,14 @@ class Subscription:
             self._report_subscribed(warnings)
             self._report_recovery()
             if self._operator_pause.current:  # since the broker was asked
-                await self._end_at_pause()
+                self._state.end(_BY_OPERATOR)
                 return
             worker = self._worker()
             watching = asyncio.create_task(self._watch(worker))
             binding = asyncio.create_task(self._keep_bound(checks))
             self._running.deliveries = deliveries
-            pausing = asyncio.create_task(self._end_at_pause())
+            following = asyncio.create_task(self._follow_operator())
+            pausing = asyncio.create_task(self._wait_in_place(worker, stop))
             try:
                 with self._catch_up.receiving(broker, worker.pending) as position:
                     async for delivery in deliveries:
@@ -177,7 +186,8 @@ class Subscription:
                 self._running.deliveries = None
                 cancel_until_done(watching)
                 cancel_until_done(binding)
-                pausing.cancel()
+                following.cancel()
+                cancel_until_done(pausing)
                 if self._operator_pause.current:
                     await unless_stopped(worker.end(), self._operator_pause.resumed)
                 # Within the subscription, so that running handlers can acknowledge. A hung one
@@ -188,11 +198,12 @@ class Subscription:
                 self._state.is_left = stop.is_set()
 
     async def _add_unidentified(
-        self, delivery: Delivery, identified: Delivery, worker: KeyScheduler | StoreFirstWriter
+        self, delivery: Delivery, identified: Delivery, worker: _Worker
     ) -> None:
         """Apply `errors`. Any later delivery may have the same key, so all wait during a retry."""
         options = self._options
         attempt = 1
+        self._unidentified = [delivery]
         while (error := identity_error(identified)) is not None:
             if error.action == "pause":
                 delay = options.probe.delay(attempt)
@@ -207,7 +218,10 @@ class Subscription:
             await asyncio.sleep(delay.total_seconds())
             attempt += 1
             identified = await self._identify.of_delivery(delivery)
-        self._report_recovery()
+        if not self._state.paused.is_set():
+            self._report_recovery()
+        await self._operator_pause.resumed.wait()
+        self._unidentified = []
         if error is not None and error.action == "ignore":
             await self._acks.ack(identified)
         else:
@@ -220,10 +234,55 @@ class Subscription:
         deliveries = (delivery for job in self._active.jobs for delivery in job.deliveries)
         return all(self._options.handlers.uses_inbox(delivery.message) for delivery in deliveries)
 
-    async def _end_at_pause(self) -> None:
-        """Unsubscribe, because a broker's locks and timeouts would expire on held messages."""
-        await self._operator_pause.paused.wait()
-        self._state.end(_BY_OPERATOR)
+    async def _follow_operator(self) -> None:
+        while True:
+            await self._operator_pause.paused.wait()
+            self._state.pause(None)
+            await self._operator_pause.resumed.wait()
+
+    async def _wait_in_place(self, worker: _Worker, stop: asyncio.Event) -> None:
+        """Keep the deliveries through each pause, until one of them ends the subscription."""
+        state = self._state
+        with suppress(Exception), state.ending_on_error():  # `run` raises it
+            while await state.paused.wait():
+                await worker.pause(within=0)
+                if not (self._database.stopping or state.ended.done()):
+                    await self._hold(worker, stop)
+                if self._database.stopping or state.ended.done() or stop.is_set():
+                    return
+                state.resume()
+                worker.resume()
+
+    async def _hold(self, worker: _Worker, stop: asyncio.Event) -> None:
+        """Wait for the end of one pause, or end the subscription to hand its messages over."""
+        state = self._state
+        paused_at = asyncio.get_running_loop().time()
+
+        def held() -> Sequence[Delivery]:
+            return [*worker.pending(), *self._unidentified]
+
+        async def hand_over() -> None:
+            await self._held.until_return(held, paused_at)
+            state.end(state.outage or _BY_OPERATOR)
+
+        if state.outage is not None:
+            self._note_progress()
+        if await self._held.should_return(held(), paused_at):
+            state.end(state.outage or _BY_OPERATOR)
+            return
+        handing_over = asyncio.create_task(hand_over())
+        try:
+            await worker.pause(within=self._options.stalled_after)
+            await self._held.protect(worker, held)
+            if state.outage is not None:
+                await self._pause(state.outage, stop)
+                state.outage = None
+            if not stop.is_set():
+                self._report_recovery()
+            while self._operator_pause.current:
+                await self._operator_pause.resumed.wait()
+        finally:
+            cancel_until_done(handing_over)
 
     async def _wait_for_resume(self, broker: Subscriber) -> None:
         if not self._has_subscribed:
@@ -248,7 +307,7 @@ class Subscription:
             self._paused = False
             self._observers.emit(events.ConsumerResumed(consumer=self._consumer))
 
-    def _worker(self) -> KeyScheduler | StoreFirstWriter:
+    def _worker(self) -> _Worker:
         """Return a new worker for the deliveries of one subscription."""
         if self._options.mode == "store-first":
             return StoreFirstWriter(self._options, self._database, self._acks, self._active)
@@ -262,7 +321,7 @@ class Subscription:
             staggers=any(map(is_async, self._options.handlers)),
         )
 
-    async def _watch(self, worker: KeyScheduler | StoreFirstWriter) -> None:
+    async def _watch(self, worker: _Worker) -> None:
         if isinstance(worker, KeyScheduler):
             with suppress(Exception), self._state.ending_on_error():  # `run` raises it
                 await self._stalls.watch(worker)
@@ -274,15 +333,26 @@ class Subscription:
             except BrokerUnavailable as error:
                 self._state.end(error.reason)
 
-    async def _pause(self, error: str, failures: int, stop: asyncio.Event) -> int:
-        """Wait until the database can be used again; return the number of failures so far.
+    def _note_progress(self) -> None:
+        """Start the backoff anew if a delivery has ended since the last pause."""
+        if self._state.progressed or not self._failures:
+            self._state.progressed = False
+            self._failures = 0
+            self._held.note_first_failure()
 
-        The broker is not probed: the next subscription shows whether it is back.
+    async def _pause(self, error: str, stop: asyncio.Event) -> None:
+        """Wait until the database can be used again.
+
+        The broker and other services are not probed: the next delivery shows whether they are back.
         """
+        self._note_progress()
         self._paused = True
+        shortest = timedelta(seconds=self._held.takeover_seconds)
+        self._held.takeover_seconds = 0
         longest = timedelta.max
         while not stop.is_set():
-            delay = min(self._options.probe.delay(failures), longest)
+            self._failures += 1
+            delay = min(max(self._options.probe.delay(self._failures), shortest), longest)
             self._observers.emit(
                 events.ConsumerPaused(consumer=self._consumer, error=error, delay=delay)
             )
@@ -291,6 +361,4 @@ class Subscription:
             if reason is None:
                 break
             error = reason
-            failures = failures + 1
             longest = self._options.lease / 3  # a working consumer renews that often anyway
-        return failures

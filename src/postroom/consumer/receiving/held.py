@@ -1,0 +1,155 @@
+"""Decide what becomes of the deliveries that a waiting consumer holds.
+
+Invariant: waiting never uses up a broker's delivery limit. A paused consumer keeps its deliveries.
+If the pause lasts, it unsubscribes so that a peer can try, but a message whose deliveries are
+counted is returned only once. If such a message must wait again, it moves to the inbox, because a
+restart or the broker's timeout could take it back for the last time.
+"""
+
+import asyncio
+from collections.abc import Callable, Sequence
+from contextlib import suppress
+from typing import Any
+
+from postroom._internal.tasks import timeout_after, wait_at_most
+from postroom.broker import Delivery
+from postroom.consumer.attempts.shared import SharedParts
+from postroom.consumer.failures import warning
+from postroom.consumer.receiving.ack import Acknowledger
+from postroom.consumer.receiving.delivery import stored_event, stored_row
+from postroom.consumer.receiving.former_ids import known_by_former_id
+from postroom.consumer.receiving.identity import delivery_count, delivery_limit, is_revoked
+from postroom.consumer.receiving.ordering import KeyScheduler
+
+_REFILL = 0.1
+"""Seconds for the broker to refill the window after deliveries were stored."""
+_FIX = "end the pause, or have the queue's owner raise or remove its delivery limit"
+
+
+def may_return(delivery: Delivery) -> bool:
+    """Return whether its broker has no limit, or leaves it a spare delivery after this one."""
+    count = delivery_count(delivery)
+    limit = delivery_limit(delivery)
+    return count is None or (count == 1 and (limit is None or limit > count + 1))
+
+
+def _is_at_risk(delivery: Delivery) -> bool:
+    """Return whether the message was returned before, and a delivery limit may be near."""
+    count = delivery_count(delivery) or 0
+    return count > 1 and count * 2 > (delivery_limit(delivery) or 0)
+
+
+class HeldDeliveries:
+    """Returns held deliveries to the broker or stores them, for all of a run's subscriptions."""
+
+    def __init__(self, parts: SharedParts, acks: Acknowledger) -> None:
+        self._parts = parts
+        self._options = parts.options
+        self._database = parts.database
+        self._acks = acks
+        self._now = asyncio.get_running_loop().time
+        self._patience = self._least_patience = parts.options.lease.total_seconds() / 3
+        """Seconds of an outage after which counted deliveries go to a peer; doubles each time."""
+        self._failing_since = self._now()
+        self._has_warned = False
+        self.takeover_seconds = 0.0
+        """How long to stay unsubscribed after the last handover, for a standby to notice it."""
+
+    def note_first_failure(self) -> None:
+        """Start the time of an outage, after the consumer has made progress."""
+        self._failing_since = self._now()
+        self._patience = self._least_patience
+        self._has_warned = False
+
+    async def should_return(self, held: Sequence[Delivery], paused_at: float) -> bool:
+        """Return whether the pause that began at this time should end the subscription now."""
+        now = self._now()
+        is_free = not any(map(delivery_count, held))
+        if self._database.pause.current:
+            has_lasted = now - paused_at >= self._least_patience
+            return is_free or (has_lasted and all(map(may_return, held)))
+        if is_free:
+            return now - self._failing_since >= self._least_patience
+        if now - self._failing_since < self._patience or not all(map(may_return, held)):
+            return False
+        has_peer = await self._has_peer()
+        if has_peer is False:
+            return False
+        self._patience *= 2
+        if has_peer:
+            deliveries = self._parts.running.deliveries
+            self.takeover_seconds = getattr(deliveries, "takeover_seconds", 0)
+        return True
+
+    async def until_return(self, held: Callable[[], Sequence[Delivery]], paused_at: float) -> None:
+        """Wait until `should_return`."""
+        pause = self._database.pause
+        while True:
+            changed = pause.resumed if pause.current else pause.paused
+            await wait_at_most(changed.wait(), self._parts.running.tick)
+            if await self.should_return(held(), paused_at):
+                return
+
+    async def _has_peer(self) -> bool | None:
+        """Return whether the consumer has another live worker; None if that cannot be read."""
+        with suppress(TimeoutError):
+            async with timeout_after(self._least_patience):
+                if workers := await self._parts.peers.read():
+                    name = self._parts.name
+                    return any(worker.is_alive and worker.name != name for worker in workers)
+        return None
+
+    async def protect(self, worker: object, held: Callable[[], Sequence[Delivery]]) -> None:
+        """Store the deliveries that are near a delivery limit; warn if that is not possible."""
+        may_store = self._options.mode == "direct" and not self._database.pause.current
+        if may_store and isinstance(worker, KeyScheduler):
+            while await worker.offload_paused(self._store_if_at_risk):  # noqa: ASYNC110
+                await asyncio.sleep(_REFILL)
+        at_risk = [delivery for delivery in held() if _is_at_risk(delivery)]
+        if at_risk and not self._has_warned:
+            self._has_warned = True
+            first = at_risk[0]
+            problem = (
+                f"{len(at_risk)} waiting messages were delivered before, such as "
+                f"{first.message.id} ({delivery_count(first)} times); a restart or the broker's "
+                "timeout counts another delivery, and at a delivery limit the broker removes them"
+            )
+            self._acks.observers.emit(warning(self._options.name, problem, _FIX))
+
+    async def _store_if_at_risk(self, deliveries: Sequence[Delivery]) -> bool:
+        """Store all of them, so that none overtakes an earlier one of its key."""
+        subscription = self._acks.subscription
+        progressed = subscription.progressed
+        is_stored = False
+        if any(map(_is_at_risk, deliveries)):
+            with suppress(TimeoutError):  # the outage may be the database's
+                async with timeout_after(self._least_patience):
+                    is_stored = await self.store(deliveries)
+        subscription.progressed = progressed  # the outage goes on
+        return is_stored
+
+    async def store(
+        self,
+        waiting: Sequence[Delivery],
+        running: Sequence[Delivery] = (),
+        task: asyncio.Task[Any] | None = None,
+    ) -> bool:
+        """Store and acknowledge deliveries, behind those that `task` runs; False if that failed."""
+        if any(map(is_revoked, waiting)):
+            return False
+        if task is not None:
+            for delivery in running:
+                self._parts.active.note_stored(delivery.message.id, task)
+        options = self._options
+        rows = [stored_row(options, delivery) for delivery in waiting]
+        earlier = [stored_row(options, delivery) for delivery in running]
+        try:
+            if await known_by_former_id(options, self._database, [*running, *waiting]):
+                return False  # stored under the sender's id, it would take effect again
+            await self._database.store_deliveries(rows, after=earlier)
+        except Exception:
+            return False  # they keep waiting; the inbox worker reports an outage
+        for delivery in waiting:
+            self._acks.observers.emit(stored_event(options.name, delivery))
+        await self._acks.ack_all(waiting)
+        return True
