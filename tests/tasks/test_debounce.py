@@ -18,6 +18,7 @@ from postroom.codecs import encode
 from postroom.codecs.unique import Unique
 from postroom.connections.sqlalchemy import begin_immediately
 from postroom.errors import InvalidMessage, PutRefused, SchemaMismatch
+from postroom.operations import Operations
 from postroom.testing.harness import Harness
 from tests.support.waiting import until
 from tests.tasks.conftest import engine_url
@@ -162,6 +163,22 @@ async def test_a_call_that_will_not_start_takes_no_edits(wiki):
     wiki.sql("update postroom_outbox set state = 'dead', due_at = null, settled_at = 1")
     assert wiki.edit(delay="1h")
     assert wiki.edit(delay="1h") == ()
+
+
+@pytest.mark.parametrize("delay", [None, "1h"])
+async def test_a_put_after_a_cancel_writes_a_new_call(wiki, delay):
+    (cancelled,) = wiki.edit(delay=delay)
+    async with wiki.app:
+        result = await Operations(wiki.app).cancel(cancelled.id, actor="ada")
+
+    results = [wiki.edit(), wiki.edit()]
+    async with wiki.running():
+        await wiki.finish()
+
+    assert result.outcome == "cancelled"
+    assert [len(result) for result in results] == [1, 0]
+    assert wiki.seen == [3]
+    assert wiki.calls() == ["dead"]
 
 
 async def test_an_overdue_call_takes_no_edits_and_prune_deletes_its_record(wiki):

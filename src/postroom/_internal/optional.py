@@ -48,6 +48,10 @@ class KeepsCancellations(RecordsWorkers, Protocol):
         """End the delay of a scheduled or waiting row."""
         ...
 
+    async def unschedule(self, seq: int) -> None:
+        """Turn a scheduled row into a waiting one with the same due time, which no put joins."""
+        ...
+
     async def existing_seqs(self, seqs: Sequence[int]) -> Collection[int]:
         """Return those whose rows have not been deleted."""
         ...

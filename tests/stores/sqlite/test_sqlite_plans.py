@@ -51,6 +51,7 @@ PLANS = {
     "reidentify": ["PRIMARY KEY (rowid=?)"],
     "reidentify-dead": ["PRIMARY KEY (rowid=?)"],
     "make-due": ["PRIMARY KEY (rowid=?)"],
+    "unschedule": ["PRIMARY KEY (rowid=?)"],
     "set-dead": ["PRIMARY KEY (rowid=?)"],
     "set-sent": ["PRIMARY KEY (rowid=?)"],
     "delete-row": ["PRIMARY KEY (rowid=?)"],

@@ -13,6 +13,7 @@ from postroom._internal.arguments import check_arguments
 from postroom._internal.reserved_rows import CANCELLED_BY, all_workers, digest_of
 from postroom._internal.running_rows import is_handed_over
 from postroom.abilities.workers import RecordsWorkers, Worker, fingerprint
+from postroom.codecs.unique import debounce_name
 from postroom.errors import (
     InvalidOperation,
     MessageNotFound,
@@ -109,6 +110,13 @@ def _several_consumers(message_id: str, names: Sequence[str]) -> InvalidOperatio
     )
 
 
+def _is_delayed_call(row: Entry) -> bool:
+    """Return whether the row is a debounced call that waits for its due time."""
+    is_debounced = debounce_name(row.message.id, row.message.headers) is not None
+    is_delayed = row.state in {State.SCHEDULED, State.WAITING} and not is_handed_over(row)
+    return is_debounced and is_delayed
+
+
 @dataclass(slots=True)
 class _Request:
     """The cancellation of one message at one consumer."""
@@ -129,7 +137,10 @@ class _Request:
 
     async def send(self, actor: str) -> None:
         store = cast("RecordsWorkers", self.database.store)
-        if self.database.abilities.cancellations is not None:
+        if (cancellations := self.database.abilities.cancellations) is not None:
+            # First, or a put could still join the call until a worker makes it a dead letter.
+            if self.row is not None and _is_delayed_call(self.row):
+                await cancellations.unschedule(self.row.seq)
             await store.request_cancel(all_workers(self.consumer), self.message_id, actor=actor)
         if self.worker is not None and self.worker.cancellations is None:
             await store.request_cancel(self.worker.name, self.message_id, actor=actor)
@@ -193,7 +204,9 @@ class _Request:
         created_at = row.created_at if row else made_at(self.message_id)
         lost_at = worker.seen_at + timedelta(seconds=worker.valid_seconds)
         is_newer = created_at is not None and created_at > lost_at
-        is_not_due = row is not None and row.state in {State.SCHEDULED, State.HELD}
+        is_not_due = row is not None and (
+            row.state in {State.SCHEDULED, State.HELD} or _is_delayed_call(row)
+        )
         return "lost" if is_listed or not (is_newer or is_not_due) else None
 
     async def conclude(self, outcome: CancelOutcome) -> None:

@@ -649,6 +649,13 @@ class MemoryStore(MemoryWriter):
             if row is not None and row.due_at is not None:
                 self._tables.change(replace(row, due_at=min(row.due_at, self._clock.now())))
 
+    async def unschedule(self, seq: int) -> None:
+        """Turn a scheduled row into a waiting one with the same due time, which no put joins."""
+        with self._mutex:
+            row = self._tables.outbox.get(seq)
+            if row is not None and row.state is State.SCHEDULED:
+                self._tables.change(replace(row, state=State.WAITING))
+
     async def existing_seqs(self, seqs: Sequence[int]) -> Collection[int]:
         """Return those whose rows have not been deleted."""
         with self._mutex:

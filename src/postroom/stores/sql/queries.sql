@@ -259,6 +259,9 @@ update postroom_outbox as entry set {as-waiting} where {where-seqs};
 update postroom_outbox set due_at = {now}
 where seq = :seq and state in ('scheduled', 'waiting') and due_at > {now};
 
+-- name: unschedule
+update postroom_outbox set state = 'waiting' where seq = :seq and state = 'scheduled';
+
 -- name: set-dead
 update postroom_outbox
 set state = 'dead', blocks = :blocks, attempts = attempts + :attempts, error = :error,

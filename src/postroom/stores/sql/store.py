@@ -695,6 +695,10 @@ class SqlStore(SqlWriter):
         """End the delay of a scheduled or waiting row."""
         await self._dialect.write(lambda tx: tx.change("make-due", seq=seq), admin=True)
 
+    async def unschedule(self, seq: int) -> None:
+        """Turn a scheduled row into a waiting one with the same due time, which no put joins."""
+        await self._dialect.write(lambda tx: tx.change("unschedule", seq=seq), admin=True)
+
     async def existing_seqs(self, seqs: Sequence[int]) -> Collection[int]:
         """Return those whose rows have not been deleted."""
         return dict(await self._dialect.read(lambda tx: tx.rows("errors-among", seqs=seqs)))
