@@ -16,7 +16,7 @@ from postroom._internal.fast_init import draft_of
 from postroom.chain import without_reserved_labels
 from postroom.codecs.revisions import REVISION
 from postroom.codecs.roundtrip import payload_of
-from postroom.codecs.serializers import codec_of, field_value, to_readable_json
+from postroom.codecs.serializers import codec_of, field_value
 from postroom.codecs.validation import check, check_fields
 from postroom.errors import InvalidMessage
 from postroom.message import (
@@ -125,11 +125,20 @@ def encode_to(
     else:
         check_fields(encoded)
         if ids is not None:
-            # Not a codec's payload: an envelope may hold the id, and the current time.
-            content = to_readable_json(event) if codec and ids.by_content else encoded.payload
+            content = _content(event, encoded.payload, codec) if ids.by_content else b""
             identity = encoded.type, encoded.topic, encoded.key
             encoded = replace(encoded, id=ids.next_id(identity, content))
     return encoded if codec is None else _with_codec(encoded, codec, event, key)
+
+
+def _content(event: object, payload: bytes, codec: Codec | None) -> bytes:
+    """Return the bytes that a derived id depends on."""
+    from postroom.codecs import stable_content  # noqa: PLC0415 - few handlers need it
+
+    if codec is None:
+        return stable_content.with_sorted_sets(payload, event)
+    # Not a codec's payload: an envelope may hold the id, and the current time.
+    return stable_content.readable_content(event)
 
 
 def _given_id(options: PutOptions) -> object:

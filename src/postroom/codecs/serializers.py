@@ -39,14 +39,21 @@ def to_library_json(value: object) -> bytes:
     return msgspec.json.encode(value, enc_hook=_write_library_part)
 
 
-def to_readable_json(value: object) -> bytes:
+def protobuf_as_data(message: Any) -> object:
+    """Return a Protobuf message as dicts, lists and simple values."""
+    from google.protobuf.json_format import MessageToDict
+
+    return MessageToDict(message, preserving_proto_field_name=True)
+
+
+def to_readable_json(
+    value: object, write_protobuf: Callable[[Any], object] = protobuf_as_data
+) -> bytes:
     """Return JSON of any event, also of a class that only its codec knows."""
 
     def write_part(part: Any) -> object:
         if is_protobuf(type(part)):
-            from google.protobuf.json_format import MessageToDict
-
-            return MessageToDict(part, preserving_proto_field_name=True)
+            return write_protobuf(part)
         try:
             return _write_library_part(part)
         except TypeError:

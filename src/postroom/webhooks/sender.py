@@ -20,10 +20,11 @@ from weakref import WeakValueDictionary
 
 from postroom._internal.cache import BoundedCache
 from postroom._internal.combinations import warn_once
-from postroom._internal.derived_ids import follow_up_id
+from postroom._internal.derived_ids import follow_up_id, requested_ids
 from postroom._internal.endpoint import Endpoint
 from postroom._internal.host import Host, require_sync_put
 from postroom.codecs import encode
+from postroom.codecs.stable_content import with_sorted_sets
 from postroom.consumer import AsyncCallContext
 from postroom.consumer.options import ConsumerArguments
 from postroom.errors import InvalidMessage, SettingsError
@@ -148,12 +149,16 @@ class WebhookSender:
             raise InvalidMessage(f"a webhook is JSON, but {encoded.type} is not; send a dict")
         fields = {"type": encoded.type, "timestamp": self.consumer.clock.now().isoformat()}
         body = json.dumps(fields).encode()[:-1] + b', "data": ' + encoded.payload + b"}"
+        ids = requested_ids()
+        content = with_sorted_sets(encoded.payload, event) if ids and ids.by_content else b""
         return [
-            self._message(name, concurrency, encoded, body)
+            self._message(name, concurrency, encoded, body, content)
             for name, concurrency in self._recipients(encoded.type, to).items()
         ]
 
-    def _message(self, name: str, concurrency: int, event: Message, body: bytes) -> Message:
+    def _message(
+        self, name: str, concurrency: int, event: Message, body: bytes, content: bytes
+    ) -> Message:
         key = name
         headers = {"event": event.type}
         if is_sensitive(event):
@@ -165,7 +170,7 @@ class WebhookSender:
             number = self._last_key_numbers[name] = last % concurrency + 1
             key = f"{name}#{number}"
             headers["endpoint"] = name
-        message_id = follow_up_id((self._type, name, event.type, event.key), event.payload)
+        message_id = follow_up_id((self._type, name, event.type, event.key), content)
         return Message(id=message_id, type=self._type, key=key, payload=body, headers=headers)
 
     def _recipients(self, kind: str, to: Recipients) -> dict[str, int]:
