@@ -41,16 +41,13 @@ async def broker_retention(
     pruned_before: datetime | None = None,
 ) -> Finding | None:
     """Compare how long handled ids are kept with how long the broker can deliver them again."""
-    if not topics:
+    if not isinstance(broker, Rewindable) or not topics:
         return None
-    redeliverable = (
-        await broker.kept_for(sorted(topics)) if isinstance(broker, Rewindable) else None
-    )
+    redeliverable = await broker.kept_for(sorted(topics))
     if redeliverable is None:
-        return await _kept_forever(name, broker, topics, retention)
+        return None
     if redeliverable <= retention.inbox:
-        unlimited = await _kept_forever(name, broker, topics, retention)
-        return unlimited or _pruned_early(name, redeliverable, pruned_before)
+        return _pruned_early(name, redeliverable, pruned_before)
     keeps = f"it keeps messages for {span(redeliverable)} and can deliver them again"
     fix = f'set inbox = "{span(redeliverable)}" under [retention]'
     if broker.features.retention_is_ttl:
@@ -65,19 +62,19 @@ async def broker_retention(
     )
 
 
-async def _kept_forever(
+async def unlimited_retention(
     name: str, broker: Broker, topics: Collection[str], retention: Retention
 ) -> Finding | None:
-    """Only a warning, because it is the default of some brokers, and needs a rewind to do harm."""
-    if not isinstance(broker, UnlimitedRetention):
+    """Warn of messages without an age limit, which do harm only after a rewind."""
+    if not isinstance(broker, UnlimitedRetention) or not topics:
         return None
     if not (unlimited := await broker.kept_forever(sorted(topics))):
         return None
     return Finding(
         about=f"broker {name}",
-        problem=f"it keeps the messages of {', '.join(unlimited)} for ever and can deliver them "
-        f"again, but ids of handled messages are kept for {span(retention.inbox)}: if a group is "
-        "rewound or loses its position, older messages take effect a second time",
+        problem=f"it has no age limit for {', '.join(unlimited)}, so it can deliver messages again "
+        f"for ever, but ids of handled messages are kept for {span(retention.inbox)}: if a group "
+        "is rewound or loses its position, older messages take effect a second time",
         fix=f"let the broker delete messages after at most {span(retention.inbox)}, or never "
         "rewind a group further than that",
         severity="warning",

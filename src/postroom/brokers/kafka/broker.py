@@ -6,6 +6,7 @@ import time
 from collections.abc import (
     AsyncGenerator,
     AsyncIterator,
+    Awaitable,
     Callable,
     Collection,
     Iterable,
@@ -30,6 +31,7 @@ from postroom.broker import (
     BrokerFeatures,
     Delivery,
     Destination,
+    Gap,
     QueueStatus,
     Sample,
     Source,
@@ -47,10 +49,10 @@ from postroom.brokers.kafka import topology
 from postroom.brokers.kafka.config import Security, checked, client_config, merged
 from postroom.brokers.kafka.dead_letters import DeadLetterWriter
 from postroom.brokers.kafka.errors import describe, error_of
-from postroom.brokers.kafka.lag import read_backlog, read_lag
+from postroom.brokers.kafka.lag import Deleted, read_backlog, read_lag
 from postroom.brokers.kafka.mapping import Record, check_fields, dead_letter
-from postroom.brokers.kafka.offsets import PartitionId
-from postroom.brokers.kafka.partition import Partition, Received
+from postroom.brokers.kafka.offsets import PartitionId, gap_of
+from postroom.brokers.kafka.partition import Partition, Received, is_stale_commit
 from postroom.brokers.kafka.partitioner_check import PartitionerCheck
 from postroom.brokers.kafka.partitioners import not_compared
 from postroom.brokers.kafka.publisher import Deadline, Publisher
@@ -163,6 +165,7 @@ class KafkaBroker:
         self._partitioner_check: PartitionerCheck | None = None
         self._dead_letters: DeadLetterWriter | None = None
         self._subscriptions: set[Subscription] = set()
+        self._gap_recorders: dict[str, Callable[[Gap], Awaitable[None]]] = {}
         self._declared: set[str] = set()
         """Topics that the option `declare` has created or found."""
         self._first_ids: dict[tuple[str, str], str | None] = {}
@@ -281,6 +284,10 @@ class KafkaBroker:
         """Use the source's topics, group and start position. Raises SettingsError."""
         self._names.set_source(group, source, broker_retries=broker_retries)
 
+    def report_gaps(self, group: str, record: Callable[[Gap], Awaitable[None]]) -> None:
+        """Let the group commit past deleted records only after `record` has returned."""
+        self._gap_recorders[group] = record
+
     def subscribe(
         self, topics: Sequence[str], *, group: str, prefetch: int
     ) -> AbstractAsyncContextManager[AsyncIterator[Delivery]]:
@@ -363,6 +370,11 @@ class KafkaBroker:
             return None
         return timedelta(milliseconds=max(times))
 
+    async def kept_forever(self, topics: Sequence[str]) -> Sequence[str]:
+        """Return those of the topics from which no record is deleted for its age."""
+        retentions = await self._admin().setting("retention.ms", topics, self._timeout)
+        return sorted(name for name, value in retentions.items() if int(value) < 0)
+
     async def compacted(self, topics: Sequence[str]) -> Sequence[str]:
         """Return those of the topics whose `cleanup.policy` includes `compact`."""
         policies = await self._admin().setting("cleanup.policy", topics, self._timeout)
@@ -419,9 +431,29 @@ class KafkaBroker:
         config, dead = self._consumer_config(group, prefetch=1), self._names.dead(group)
         partitions = await self._readable([*topics, dead]) if topics else None
         starts = await self._expected_start(group, topics)
-        return await asyncio.to_thread(
+        queues, deleted = await asyncio.to_thread(
             read_backlog, config, group, partitions, dead, starts=starts, timeout=self._timeout
         )
+        gaps = await self._gaps(group, deleted) if deleted else ()
+        return [
+            replace(queue, gaps=tuple(gap for gap in gaps if gap.topic == queue.topic))
+            for queue in queues
+        ]
+
+    async def _gaps(self, group: str, deleted: Sequence[Deleted]) -> list[Gap]:
+        """Return the gaps, except those behind a commit for an earlier topic of the same name."""
+        topics, _ = await self._describe({key[0] for key, _, _ in deleted})
+        return [
+            gap_of(group, key, topic.id, offsets)
+            for key, offsets, metadata in deleted
+            if (topic := topics.get(key[0])) and not is_stale_commit(metadata, topic.id)
+        ]
+
+    async def _record_gap(
+        self, group: str, key: PartitionId, topic_id: str, offsets: range
+    ) -> None:
+        if (record := self._gap_recorders.get(group)) is not None:
+            await record(gap_of(group, key, topic_id, offsets))
 
     async def _readable(self, names: Sequence[str]) -> dict[str, int]:
         """Return the number of partitions of each topic that exists and may be read."""
@@ -556,6 +588,7 @@ class KafkaBroker:
             prefetch=prefetch,
             session_timeout=self._session_timeout,
             write_dead_letter=partial(self._write_dead_letter, group, topics),
+            record_gap=partial(self._record_gap, group),
             probe=self.ping,
         )
         self._subscriptions.add(subscription)

@@ -8,14 +8,14 @@ import time
 from collections.abc import Iterator, Mapping
 from contextlib import closing, contextmanager
 from datetime import datetime
-from typing import Any
+from typing import Any, NamedTuple
 
 from confluent_kafka import Consumer, KafkaException, TopicPartition
 
 from postroom._internal.clock import nearest_moment
 from postroom.broker import ALL_TOPICS, QueueStatus
 from postroom.brokers.kafka.errors import describe, error_of
-from postroom.brokers.kafka.offsets import PartitionId, committed_offsets, retained_offsets
+from postroom.brokers.kafka.offsets import PartitionId, commits_of, retained_offsets
 from postroom.errors import BrokerUnavailable
 
 _PEEK_TIMEOUT = 1.5
@@ -25,6 +25,15 @@ _PEEKING = {
     "max.partition.fetch.bytes": 16_384,
     "fetch.wait.max.ms": 10,
 }
+
+
+class Deleted(NamedTuple):
+    """The offsets between a group's commit and the first record that the partition still has."""
+
+    key: PartitionId
+    offsets: range
+    metadata: str | None
+    """That of the commit."""
 
 
 def read_lag(
@@ -51,9 +60,10 @@ def read_backlog(
     *,
     starts: Mapping[PartitionId, int],
     timeout: float,
-) -> list[QueueStatus]:
+) -> tuple[list[QueueStatus], list[Deleted]]:
     """Like `read_lag`, by topic; without `partitions`, for the topics with a committed offset."""
     queues = []
+    deleted = []
     with _reading({**config, **_PEEKING}, timeout) as reader:
         committed = reader.committed(reader.all_topics() if partitions is None else partitions)
         committed.update(starts)
@@ -61,6 +71,9 @@ def read_backlog(
         wanted = {*topics, dead_topic} if topics else set()
         unread = reader.unread({key: committed[key] for key in committed if key[0] in wanted})
         times = reader.first_times({key: unread[key] for key in unread if key[0] != dead_topic})
+        for key, metadata in reader.metadata.items():
+            if key in unread and key[0] != dead_topic and committed[key] < unread[key].start:
+                deleted.append(Deleted(key, range(committed[key], unread[key].start), metadata))
         for topic in sorted(wanted):
             is_dead = topic == dead_topic
             keys = [key for key in (unread if is_dead else times) if key[0] == topic]
@@ -75,13 +88,15 @@ def read_backlog(
                 oldest_at=min(filter(None, map(times.get, keys)), default=None),
             )
             queues += [queue] if count or not is_dead else []
-    return queues
+    return queues, deleted
 
 
 class _Reader:
     """Reads offsets and records within one deadline, and commits nothing."""
 
     def __init__(self, consumer: Consumer, timeout: float) -> None:
+        self.metadata: dict[PartitionId, str | None] = {}
+        """That of each commit that `committed` has found."""
         self._consumer = consumer
         self._until = time.monotonic() + timeout
 
@@ -95,7 +110,11 @@ class _Reader:
 
     def committed(self, partitions: Mapping[str, int]) -> dict[PartitionId, int]:
         keys = [(topic, number) for topic, count in partitions.items() for number in range(count)]
-        return committed_offsets(self._consumer, keys, self._left)
+        commits = commits_of(self._consumer, keys, self._left)
+        for commit in commits:
+            if commit.offset >= 0:
+                self.metadata[commit.topic, commit.partition] = commit.metadata
+        return {(commit.topic, commit.partition): commit.offset for commit in commits}
 
     def unread(self, committed: Mapping[PartitionId, int]) -> dict[PartitionId, range]:
         """Return the offsets after the committed ones."""

@@ -16,6 +16,7 @@ from confluent_kafka import (
     TopicPartition,
 )
 
+from postroom.broker import Gap
 from postroom.brokers.kafka.errors import error_of
 
 PartitionId = tuple[str, int]
@@ -69,6 +70,13 @@ def retained_offsets(
     first = offsets_at(consumer, keys, OFFSET_BEGINNING, timeout)
     end = offsets_at(consumer, keys, OFFSET_END, max(deadline - time.monotonic(), _RETRY_DELAY))
     return {key: range(first[key], end[key]) for key in keys}
+
+
+def gap_of(group: str, key: PartitionId, topic_id: str, offsets: range) -> Gap:
+    """Return the gap of a partition's deleted offsets."""
+    topic, number = key
+    log = f"partition {number} of {topic} (id {topic_id})"
+    return Gap(group=group, topic=topic, log=log, start=offsets.start, end=offsets.stop)
 
 
 def _look_up(

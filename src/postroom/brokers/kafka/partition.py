@@ -53,11 +53,15 @@ class Partition:
     revoking: bool = False
     """Whether it is being revoked, so that no more records are delivered."""
     paused: bool = False
+    is_stall_reported: bool = False
+    """Whether a warning has said that retries hold all records, since it was last paused."""
     size: int = 0
     pending: OrderedDict[int, Received] = field(default_factory=OrderedDict)
     """The unfinished records, by offset."""
     end: int | None = None
-    """One more than the highest offset that arrived."""
+    """The offset that is expected next."""
+    arrived: int = 0
+    """One more than the highest offset that arrived; at first, the committed offset."""
     delivered: int = 0
     """One more than the highest offset that was delivered."""
     finished: int = 0
@@ -68,6 +72,10 @@ class Partition:
     """The last confirmed commit: position and reserve."""
     in_flight: set[int] = field(default_factory=set)
     """The offsets of the records in flight."""
+    skipped: list[range] = field(default_factory=list)
+    """Offsets without a record, of which it is not yet known whether retention deleted them."""
+    unrecorded: list[range] = field(default_factory=list)
+    """Deleted offsets; no commit passes them until the consumer has recorded their loss."""
     _free: list[int] = field(default_factory=list)
     _delayed: list[tuple[float, int]] = field(default_factory=list)
     _blockers: dict[bytes, set[int]] = field(default_factory=dict)
@@ -76,19 +84,45 @@ class Partition:
     def __post_init__(self) -> None:
         """Start at the group's committed offset."""
         self.end = self.start
+        self.arrived = self.start or 0
         self.reserved = self.seen
         if self.start is not None:
             self.committed = (self.start, self.seen)
 
     def receive(self, record: Received) -> None:
         """Add a fetched record."""
-        if self.end is not None and record.offset < self.end:
+        if record.offset < self.arrived:
             self._reset()
+        elif record.offset != self.end:
+            self.skip_to(record.offset)
         record.redelivered = record.offset < self.seen
         self.pending[record.offset] = record
         self.size += record.size
-        self.end = record.offset + 1
+        self.end = self.arrived = record.offset + 1
         self._queue(record)
+
+    def skip_to(self, offset: int) -> None:
+        """Note that no record will arrive below this offset."""
+        if self.end is not None and offset > self.end:
+            self.skipped.append(range(self.end, offset))
+            self.end = offset
+
+    def find_deleted(self, log_start: int) -> list[range]:
+        """Return the skipped offsets that were deleted; the others are markers or compacted."""
+        deleted = []
+        for offsets in self.skipped:
+            # A marker between two records that were fetched just before their deletion.
+            is_marker = len(offsets) == 1 and offsets.stop < log_start
+            if offsets.start < log_start and not is_marker:
+                deleted.append(range(offsets.start, min(offsets.stop, log_start)))
+        self.skipped.clear()
+        self.unrecorded += deleted
+        return deleted
+
+    @property
+    def waits_for_retries(self) -> bool:
+        """Whether all its records wait for a retry, their own or that of their key."""
+        return bool(self._delayed) and not (self._free or self.in_flight)
 
     def take(self) -> Received | None:
         """Mark the next deliverable record as in flight and return it, or return None."""
@@ -160,7 +194,10 @@ class Partition:
     @property
     def position(self) -> int | None:
         """The offset below which everything is done; None before anything arrived."""
-        return next(iter(self.pending)) if self.pending else self.end
+        position = next(iter(self.pending)) if self.pending else self.end
+        if position is None:
+            return None
+        return min([position, *(offsets.start for offsets in self.unrecorded)])
 
     @property
     def has_gap(self) -> bool:
@@ -204,6 +241,8 @@ class Partition:
             self._delayed,
             self._blockers,
             self._held,
+            self.skipped,
+            self.unrecorded,
         ):
             collection.clear()
         self.size = self.delivered = self.finished = 0

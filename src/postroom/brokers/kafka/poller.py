@@ -26,6 +26,7 @@ from postroom.broker import Source
 from postroom.brokers.kafka import codes
 from postroom.brokers.kafka.errors import ConnectionState, describe, error_of
 from postroom.brokers.kafka.mapping import headers_of, message_of, without_copied_identity
+from postroom.brokers.kafka.offsets import offsets_at
 from postroom.brokers.kafka.partition import (
     Partition,
     Received,
@@ -40,6 +41,8 @@ _log = logging.getLogger("postroom.kafka")
 _TICK = 0.05
 _COMMIT_INTERVAL = 0.1
 _COMMIT_TIMEOUT = 10.0
+_LOOKUP_TIMEOUT = 1.0
+"""Seconds to wait for the first offsets of partitions."""
 _REVOKE_TIMEOUT = 1.0
 """Seconds to wait for in-flight messages before a rebalance moves their partition."""
 _PROBE_AFTER = 2.0
@@ -66,6 +69,12 @@ _GAP = (
     "partition %d of %s stops at offset %d, but later records may have been handled; the old "
     "consumer would repeat them, so run with concurrency=1 before you switch back to it"
 )
+_STALLED = (
+    "partition %d of %s has stopped for all keys: its read-ahead is full of %d records that wait "
+    "for retries, the first at offset %d, and it continues when their handler succeeds or they "
+    'become dead letters; fix that failure, or use mode="direct", which moves a failing key\'s '
+    "messages to the database"
+)
 
 
 class PollerEvents(Protocol):
@@ -76,6 +85,9 @@ class PollerEvents(Protocol):
 
     def assigned(self) -> None:
         """Signal that partitions were assigned."""
+
+    def deleted(self, partition: Partition, offsets: range) -> None:
+        """Signal that unread offsets were deleted; they are in `partition.unrecorded`."""
 
     def failed(self, reason: str) -> None:
         """Signal that the subscription has failed."""
@@ -131,6 +143,7 @@ class Poller:
         """Whether a commit is in flight."""
         self._commit_sent_at = 0.0
         self._next_commit = 0.0
+        self._next_skip = 0.0
         self._last_read_at = time.monotonic()
         """When a record last arrived, or the cluster was last probed."""
         self._down_at: float | None = None
@@ -170,6 +183,8 @@ class Poller:
             )
             while not self._stop.is_set():
                 self._poll(consumer)
+            if self._final_commit:
+                self._skip_unreadable(consumer, is_idle=False)
         except Exception as error:  # noqa: BLE001 - every error must reach the subscription
             self._events.failed(describe(error_of(error)))
         finally:
@@ -185,6 +200,7 @@ class Poller:
         if first is not None:
             self._last_read_at, self._down_at = self.polled, None
             self._receive([first, *consumer.consume(_POLL_BATCH, 0)])
+            self._check_skipped(consumer)
         elif self.polled - self._last_read_at > _PROBE_AFTER:
             # The client itself takes about 15 s to detect a dead connection.
             self._last_read_at = self.polled
@@ -195,6 +211,9 @@ class Poller:
                 self._check_connection(consumer, min(self._session_timeout / 2, _COMMIT_TIMEOUT))
         if self._down_at is not None and self.polled - self._down_at > _UNRESPONSIVE_AFTER:
             self._check_connection(consumer, timeout=1)
+        if self.polled >= self._next_skip:
+            self._next_skip = self.polled + _COMMIT_INTERVAL
+            self._skip_unreadable(consumer, is_idle=first is None)
         self._commit(consumer)
         self._pause_and_resume(consumer)
 
@@ -225,6 +244,44 @@ class Poller:
 
     # Offsets
 
+    def _check_skipped(self, consumer: Consumer) -> None:
+        with suppress(KafkaException):  # `skipped` holds the commit back until the next call
+            for partition in self.partitions.values():
+                if partition.skipped:
+                    self._find_deleted(consumer, partition, is_idle=False)
+
+    def _skip_unreadable(self, consumer: Consumer, *, is_idle: bool) -> None:
+        """Move past the offsets that have no record, and report those that were deleted.
+
+        A group that stayed at a transaction marker would show a gap once Kafka deletes that.
+        Never call it from a callback, where the client's position may include unreceived records.
+        """
+        partitions = dict(self.partitions)
+        with suppress(KafkaException):
+            positions = consumer.position([TopicPartition(*key) for key in partitions])
+            for position in positions:
+                partition = partitions[position.topic, position.partition]
+                # Until a record arrives, the position may be left from an earlier assignment.
+                has_records = partition.arrived > (partition.start or 0)
+                if has_records or (is_idle and position.offset == partition.arrived + 1):
+                    with self.lock:
+                        partition.skip_to(position.offset)
+                if is_idle or partition.skipped:
+                    self._find_deleted(consumer, partition, is_idle=is_idle)
+
+    def _find_deleted(self, consumer: Consumer, partition: Partition, *, is_idle: bool) -> None:
+        key = partition.topic, partition.number
+        # Each successful fetch updates the cached value.
+        log_start, _ = consumer.get_watermark_offsets(TopicPartition(*key), cached=True)
+        if log_start < 0 and partition.skipped:
+            log_start = offsets_at(consumer, [key], OFFSET_BEGINNING, _LOOKUP_TIMEOUT)[key]
+        with self.lock:
+            if is_idle:  # otherwise, the client may still have those records
+                partition.skip_to(log_start)
+            deleted = partition.find_deleted(log_start)
+        for offsets in deleted:
+            self._events.deleted(partition, offsets)
+
     def _commit(self, consumer: Consumer) -> None:
         now = time.monotonic()
         if self._committing and now - self._commit_sent_at < _COMMIT_TIMEOUT:
@@ -236,7 +293,8 @@ class Poller:
             commits = {
                 partition_key: desired
                 for partition_key, partition in self.partitions.items()
-                if not partition.lost and (desired := partition.desired()) is not None
+                if not (partition.lost or partition.skipped)
+                and (desired := partition.desired()) is not None
             }
         if not commits:
             return
@@ -270,6 +328,7 @@ class Poller:
                 partition_key: desired
                 for partition_key in partition_keys
                 if (partition := self.partitions.get(partition_key)) is not None
+                and not partition.skipped
                 and (desired := partition.desired(final=True)) is not None
             }
         if commits:
@@ -300,6 +359,8 @@ class Poller:
         if wrong := next((one.error for one in known if one.error is not None), None):
             self._events.failed(describe(wrong))
             return
+        new = [commit for commit in known if commit.offset == OFFSET_INVALID]
+        log_starts = _log_starts(consumer, _keys(new))
         with self.lock:
             for one in known:
                 # Kafka drops the offsets of a deleted topic, but a consumer that was stopping or
@@ -310,7 +371,7 @@ class Poller:
                 if one.offset == OFFSET_INVALID or is_stale:
                     one.offset = OFFSET_BEGINNING
                 start = None if one.offset == OFFSET_BEGINNING else one.offset
-                self.partitions[one.topic, one.partition] = Partition(
+                partition = self.partitions[one.topic, one.partition] = Partition(
                     topic=one.topic,
                     number=one.partition,
                     start=start,
@@ -319,6 +380,9 @@ class Poller:
                     else delivered_below(one.metadata, start, self._prefetch),
                     ahead=self._ahead,
                 )
+                if start is None:
+                    # Commit it at once, because only a group with an offset can show a gap.
+                    partition.end = log_starts.get((one.topic, one.partition))
         if known:
             starts = [TopicPartition(one.topic, one.partition, one.offset) for one in known]
             consumer.incremental_assign(starts)
@@ -374,8 +438,10 @@ class Poller:
                     partition.paused = True
                     pause.append(TopicPartition(topic, number))
                 elif partition.paused and count <= read_ahead // 2 and size <= _PAUSE_BYTES // 2:
-                    partition.paused = False
+                    partition.paused = partition.is_stall_reported = False
                     resume.append(TopicPartition(topic, number))
+                elif partition.paused and partition.waits_for_retries:
+                    _report_stall(partition)
         with suppress(KafkaException):  # the partition was revoked meanwhile
             if pause:
                 consumer.pause(pause)
@@ -422,6 +488,21 @@ def _received(message: KafkaMessage, *, has_source: bool) -> tuple[PartitionKey,
         timestamp=message.timestamp()[1],
     )
     return (topic, message.partition() or 0), record
+
+
+def _log_starts(consumer: Consumer, keys: list[PartitionKey]) -> dict[PartitionKey, int]:
+    """Return the first offsets; none if a partition has no leader, so that the others start."""
+    try:
+        return offsets_at(consumer, keys, OFFSET_BEGINNING, _LOOKUP_TIMEOUT)
+    except KafkaException:
+        return {}
+
+
+def _report_stall(partition: Partition) -> None:
+    if not partition.is_stall_reported:
+        partition.is_stall_reported = True
+        first = next(iter(partition.pending))
+        _log.warning(_STALLED, partition.number, partition.topic, len(partition.pending), first)
 
 
 def _keys(partitions: Iterable[TopicPartition]) -> list[PartitionKey]:

@@ -21,8 +21,12 @@ _JOIN_TIMEOUT = 3.0
 _LEAVE_TIMEOUT = 15.0
 _ABORT_TIMEOUT = 0.5
 """Seconds to wait for the thread to leave the group: normally, and after a failure."""
+_RECORD_TIMEOUT = 1.0
+"""Seconds to wait, before leaving, for a gap that is being recorded."""
 
 DeadLetterCallback = Callable[[Partition, Received, str], Awaitable[None]]
+GapCallback = Callable[[PartitionKey, str, range], Awaitable[None]]
+"""Takes a partition, the id of its topic, and the deleted offsets."""
 Probe = Callable[[], Awaitable[None]]
 
 
@@ -39,14 +43,18 @@ class Subscription(AsyncIterator["KafkaDelivery"]):
         prefetch: int,
         session_timeout: float,
         write_dead_letter: DeadLetterCallback,
+        record_gap: GapCallback,
         probe: Probe,
     ) -> None:
         """Prepare to consume `topics`; `starts` are first offsets that are not yet committed.
 
-        `probe` checks that a broker is reachable. Both callbacks raise BrokerUnavailable.
+        `probe` checks that a broker is reachable. It and `write_dead_letter` raise
+        BrokerUnavailable.
         """
         self.write_dead_letter = write_dead_letter
         self.topics = topics
+        self._record_gap = record_gap
+        self._recording: set[asyncio.Task[None]] = set()
         self._probe = probe
         self._prefetch = prefetch
         self._loop = asyncio.get_running_loop()
@@ -86,7 +94,13 @@ class Subscription(AsyncIterator["KafkaDelivery"]):
         # Without a broker nothing can be committed, and librdkafka takes about 15 s to time out.
         # The thread then ends on its own.
         connected = self._failure is None
-        self.poller.stop(commit=connected)
+        try:
+            if self._recording:
+                await asyncio.wait(self._recording, timeout=_RECORD_TIMEOUT)
+        finally:
+            self.poller.stop(commit=connected)
+            for task in self._recording:
+                task.cancel()  # the offset stays before the gap, so the next consumer finds it
         if self._probing is not None:
             self._probing.cancel()
         await wait_at_most(self._stopped.wait(), _LEAVE_TIMEOUT if connected else _ABORT_TIMEOUT)
@@ -171,6 +185,10 @@ class Subscription(AsyncIterator["KafkaDelivery"]):
         """Wake `join`, because partitions were assigned."""
         self._call_in_loop(self._joined.set)
 
+    def deleted(self, partition: Partition, offsets: range) -> None:
+        """Record the gap, and then let commits pass it."""
+        self._call_in_loop(lambda: self._start_recording(partition, offsets))
+
     def failed(self, reason: str) -> None:
         """Fail the subscription."""
         self._call_in_loop(lambda: self.fail(reason))
@@ -190,6 +208,23 @@ class Subscription(AsyncIterator["KafkaDelivery"]):
             self._loop.call_soon_threadsafe(what)
         except RuntimeError:
             return  # the event loop is closed
+
+    def _start_recording(self, partition: Partition, offsets: range) -> None:
+        if not self._closed:
+            task = asyncio.ensure_future(self._record(partition, offsets))
+            self._recording.add(task)
+            task.add_done_callback(self._recording.discard)
+
+    async def _record(self, partition: Partition, offsets: range) -> None:
+        key = partition.topic, partition.number
+        try:
+            await self._record_gap(key, self.topics[partition.topic].id, offsets)
+        except Exception as error:  # noqa: BLE001 - it would be lost with this task
+            self.fail(f"recording a gap failed: {error!r}")
+            return
+        with self.poller.lock:
+            if offsets in partition.unrecorded:
+                partition.unrecorded.remove(offsets)
 
     def _start_probe(self) -> None:
         if not self._closed and (self._probing is None or self._probing.done()):

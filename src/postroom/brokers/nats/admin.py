@@ -3,6 +3,7 @@
 import logging
 from collections.abc import AsyncIterator, Awaitable, Callable, Mapping, Sequence
 from contextlib import suppress
+from dataclasses import replace
 from datetime import datetime
 from typing import Any, NamedTuple
 
@@ -11,6 +12,7 @@ from postroom.brokers.client import selection, take
 from postroom.brokers.nats import mapping
 from postroom.brokers.nats.connection import NotPermitted
 from postroom.brokers.nats.failures import encode_lines
+from postroom.brokers.nats.gaps import current_gaps
 from postroom.brokers.nats.headers import Lines, quoted
 from postroom.brokers.nats.jetstream import JetStream, StoredMessage, any_covers
 from postroom.brokers.nats.layout import Layout, partitions_of
@@ -71,7 +73,12 @@ class Admin:
             )
             found.setdefault(group, []).append(status)
         stream = await api.stream(self._names.stream)
-        return [await self._with_members(stream, total(parts)) for parts in found.values()]
+        queues = []
+        for group, statuses in found.items():
+            parts = self._names.split(self._names.partitions_in(stream, group))
+            queue = replace(total(statuses), gaps=await current_gaps(api, parts, group))
+            queues.append(await self._with_members(stream, queue))
+        return queues
 
     async def status(
         self, api: JetStream, group: str, info: Mapping[str, Any], dead: int = 0

@@ -3,13 +3,21 @@
 import asyncio
 import os
 import sys
-from collections.abc import AsyncIterator, Awaitable, Collection, Iterable, Mapping, Sequence
-from contextlib import AbstractAsyncContextManager, asynccontextmanager, suppress
+from collections.abc import (
+    AsyncIterator,
+    Awaitable,
+    Callable,
+    Collection,
+    Iterable,
+    Mapping,
+    Sequence,
+)
+from contextlib import AbstractAsyncContextManager, asynccontextmanager, nullcontext, suppress
 from dataclasses import replace
 from datetime import timedelta
 from functools import lru_cache
 from itertools import count, starmap
-from typing import TypeVar
+from typing import Any, TypeVar
 from uuid import uuid4
 
 from postroom.broker import (
@@ -17,6 +25,7 @@ from postroom.broker import (
     DeadLetter,
     Delivery,
     Destination,
+    Gap,
     QueueStatus,
     Sample,
     Source,
@@ -40,6 +49,7 @@ from postroom.brokers.nats.connection import NotPermitted, Options
 from postroom.brokers.nats.destinations import NamedStream
 from postroom.brokers.nats.duplicates import Duplicates
 from postroom.brokers.nats.foreign import ForeignGroup, check_source
+from postroom.brokers.nats.gaps import GapWatch, current_gaps
 from postroom.brokers.nats.jetstream import JetStream, any_covers
 from postroom.brokers.nats.mapping import EncodedMessage, encode, repeated_lines
 from postroom.brokers.nats.partition import ActivityMonitor, Members, Partition
@@ -162,6 +172,7 @@ class NatsBroker:
         self._updating = asyncio.Lock()
         """JetStream updates a stream as a whole, so concurrent updates would lose subjects."""
         self._sources = StreamSources()
+        self._gap_recorders: dict[str, Callable[[Gap], Awaitable[None]]] = {}
         self._publishes = False
         self._has_destinations = False
         self._named_stream = lru_cache(maxsize=1024)(NamedStream)
@@ -386,6 +397,10 @@ class NatsBroker:
             subjects = topology.filters(consumer["config"]) if consumer else foreign.subjects
         return await sampling.sample(api, self._names_of(group).consumed_stream, subjects, limit)
 
+    def report_gaps(self, group: str, record: Callable[[Gap], Awaitable[None]]) -> None:
+        """Let the group's checkpoint pass deleted messages only after `record` has returned."""
+        self._gap_recorders[group] = record
+
     def subscribe(
         self, topics: Sequence[str], *, group: str, prefetch: int
     ) -> AbstractAsyncContextManager[AsyncIterator[Delivery]]:
@@ -503,14 +518,23 @@ class NatsBroker:
 
     async def kept_for(self, topics: Sequence[str]) -> timedelta | None:  # noqa: ARG002 - set per stream
         """Return the longest `max_age` of the consumed streams, or None if they have none."""
+        nanos = max((config.get("max_age", 0) for config in await self._consumed()), default=0)
+        return timedelta(microseconds=nanos // 1000) if nanos else None
+
+    async def kept_forever(self, topics: Sequence[str]) -> Sequence[str]:  # noqa: ARG002 - set per stream
+        """Return the consumed streams that keep acknowledged messages, and have no `max_age`."""
+        retaining = [config for config in await self._consumed() if config["retention"] == "limits"]
+        return sorted({config["name"] for config in retaining if not config.get("max_age")})
+
+    async def _consumed(self) -> list[Mapping[str, Any]]:
+        """Return the configurations of the streams that the known groups read."""
         api = await self._consuming().api()
         reads_own = self._uses_own_stream and not self._sources.all_foreign
         streams = [await api.stream(self._names.stream)] if reads_own else []
         for group in self._sources.foreign:
             with suppress(NotPermitted):
                 streams.append(await api.stream(self._names_of(group).consumed_stream))
-        nanos = max((info["config"].get("max_age", 0) for info in streams if info), default=0)
-        return timedelta(microseconds=nanos // 1000) if nanos else None
+        return [info["config"] for info in streams if info]
 
     async def queues(self) -> Sequence[QueueStatus]:
         """Return the queue status of each group, with all its topics counted together.
@@ -523,7 +547,9 @@ class NatsBroker:
         for foreign in self._foreign_groups():
             consumer = await foreign.consumer(api)
             if consumer is not None:
-                queues.append(await self._admin.status(api, foreign.group, consumer))
+                queue = await self._admin.status(api, foreign.group, consumer)
+                gaps = await current_gaps(api, [foreign.names], foreign.group)
+                queues.append(replace(queue, gaps=gaps))
         return queues
 
     async def dead_letters(
@@ -598,13 +624,21 @@ class NatsBroker:
             )
         self._subscriptions[subscription] = name
         try:
-            await subscription.join()
-            yield subscription
+            async with self._watching_gaps(parts, group):
+                try:
+                    await subscription.join()
+                    yield subscription
+                finally:
+                    await subscription.leave()
         finally:
-            try:
-                await subscription.leave()
-            finally:
-                del self._subscriptions[subscription]
+            del self._subscriptions[subscription]
+
+    def _watching_gaps(
+        self, parts: Sequence[Names], group: str
+    ) -> AbstractAsyncContextManager[None]:
+        if (record := self._gap_recorders.get(group)) is None:
+            return nullcontext()
+        return GapWatch(self._consuming().api, parts, group, record).watching()
 
     def _names_of(self, group: str) -> Names:
         return replace(self._names, source=self._sources.of(group))

@@ -111,6 +111,10 @@ class Names:
         scope = f"of-{_token(self.source.stream)}" if self.source.stream else partitions
         return f"{self.attempts}.{_token(group)}.members-{scope}"
 
+    def checkpoint(self, group: str) -> str:
+        """Return the subject of the position from which a group's gaps are counted."""
+        return f"{self.attempts}.{_token(group)}.checkpoint"
+
     def _scope(self, group: str) -> str:
         return _token(group) if self.partition is None else f"{_token(group)}.{self.partition}"
 

@@ -9,13 +9,14 @@ from typing import Any
 from redis.exceptions import ResponseError
 
 from postroom._internal.clock import nearest_moment
-from postroom.broker import ALL_TOPICS, DeadLetter, QueueStatus, Sample
+from postroom.broker import ALL_TOPICS, DeadLetter, Gap, QueueStatus, Sample
 from postroom.brokers.client import selection, take
 from postroom.brokers.mapping import decode_text
 from postroom.brokers.partitions import partition_of, total
 from postroom.brokers.redis import mapping, scripts
 from postroom.brokers.redis.client import Client
 from postroom.brokers.redis.consumer import Entry
+from postroom.brokers.redis.gaps import StreamGap
 from postroom.brokers.redis.handover import stranded_entries
 from postroom.brokers.redis.layout import Layouts
 from postroom.brokers.redis.mapping import Fields
@@ -72,7 +73,9 @@ class Admin:
             for names in self._names.split(layout.partitions):
                 for one in await self._groups_of(names, topic):
                     group = decode_text(one[b"name"])
-                    parts.setdefault(group, []).append(await self._status(names, topic, group, one))
+                    status = await self._status(names, topic, group, one)
+                    gaps = await self._gaps(names, group, topic)
+                    parts.setdefault(group, []).append(replace(status, gaps=gaps))
             groups.update(parts)
             found += [await self._total(each, layout.partitions) for each in parts.values()]
         dead_counts = {
@@ -87,6 +90,7 @@ class Admin:
         for info in await self._groups_of(names, stream):
             if decode_text(info[b"name"]) == names.group(group):
                 status = await self._status(names, stream, names.group(group), info)
+                status = replace(status, gaps=await self._gaps(names, group, stream))
                 dead = await self._client.call("XLEN", names.dead(group))
                 members = (await Members(self._client, names.members(group, 1)).read()).members()
                 if stranded := await stranded_entries(self._client, names, group):
@@ -182,13 +186,25 @@ class Admin:
                         status = await self._status(names, topic, group, one)
                         done += status.ready + status.out + (status.delayed or 0)
                         await self._client.call("XGROUP", "DESTROY", names.stream(topic), group)
-                await self._client.call("DEL", names.delayed(group, topic))
+                await self._client.call("DEL", names.delayed(group, topic), names.gap(group, topic))
                 if partitions is not None and topics is None:
                     await self._client.call(
                         "DEL", names.active(group), names.members(group, partitions)
                     )
         limit = await self._client.call("XLEN", self._names.dead(group))
         return done + await self.discard(group, None, limit, topics)
+
+    async def is_untrimmed(self, stream: bytes) -> bool:
+        """Return whether the stream exists, and is not known to have lost an entry."""
+        [reply] = await self._client.run(command("XINFO", "STREAM", stream))
+        if isinstance(reply, ResponseError):
+            return False
+        info = mapping.named(self._client.checked(reply))
+        return int(info.get(b"entries-added", 0)) <= int(info[b"length"])
+
+    async def _gaps(self, names: Names, group: str, topic: str) -> tuple[Gap, ...]:
+        gap = await StreamGap(self._client, names, group, topic).read()
+        return () if gap is None else (gap,)
 
     async def _stream_of(self, topic: str, fields: Fields) -> bytes:
         partitions = (await self._layouts.read([topic]))[topic].partitions
@@ -245,7 +261,8 @@ class Admin:
         return QueueStatus(
             group=group,
             topic=topic,
-            ready=int(unread_count) + requeued + max(later - waiting, 0),
+            # The lag includes entries that were trimmed unread.
+            ready=min(int(unread_count), length) + requeued + max(later - waiting, 0),
             out=sum(map(int, holders.values())),
             delayed=min(waiting, later),
             dead=0,

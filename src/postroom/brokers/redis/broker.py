@@ -2,7 +2,7 @@
 
 import os
 import socket
-from collections.abc import AsyncIterator, Collection, Mapping, Sequence
+from collections.abc import AsyncIterator, Awaitable, Callable, Collection, Mapping, Sequence
 from contextlib import AbstractAsyncContextManager, asynccontextmanager, suppress
 from dataclasses import replace
 from datetime import timedelta
@@ -18,6 +18,7 @@ from postroom.broker import (
     DeadLetter,
     Delivery,
     Destination,
+    Gap,
     QueueStatus,
     Sample,
     Source,
@@ -153,6 +154,7 @@ class RedisBroker:
         """The (group, topic) pairs subscribed so far; if one is missing later, it was deleted."""
         self._known_groups: KnownGroups = {}
         self._sources = StreamSources()
+        self._gap_recorders: dict[str, Callable[[Gap], Awaitable[None]]] = {}
 
     def __repr__(self) -> str:
         """Return the server and key prefix, without credentials."""
@@ -290,6 +292,18 @@ class RedisBroker:
         if source.stream and not await self._consumer(group).stream_exists(source.stream):
             raise missing_stream(source)
         return await self._admin().sample(self._streams(group, topics), limit)
+
+    def report_gaps(self, group: str, record: Callable[[Gap], Awaitable[None]]) -> None:
+        """Keep the group's gaps noted in Redis until `record` has returned."""
+        self._gap_recorders[group] = record
+
+    async def kept_forever(self, topics: Sequence[str]) -> Sequence[str]:
+        """Return the consumed streams that neither this client nor another program trims."""
+        streams = {self._sources.of(group).stream or "" for group in self._sources.foreign}
+        if not (self._delete or self._publish_options.maxlen):
+            streams.update(self._names.stream(topic).decode() for topic in topics)
+        admin = self._admin()
+        return [name for name in sorted(streams) if await admin.is_untrimmed(name.encode())]
 
     def subscribe(
         self, topics: Sequence[str], *, group: str, prefetch: int
@@ -509,6 +523,7 @@ class RedisBroker:
                 lease=lease,
                 timeout=timeout,
                 single=self._single,
+                record_gap=self._gap_recorders.get(group),
             )
         parts = names.split(partitions)
 
@@ -516,7 +531,13 @@ class RedisBroker:
             consumer = self._consumer(group, f"{name}-{token_hex(4)}", parts[number])
             reader = Client(self._options, "postroom-reader")
             return Partition(
-                consumer, reader, topics, prefetch=prefetch, lease=lease, timeout=timeout
+                consumer,
+                reader,
+                topics,
+                prefetch=prefetch,
+                lease=lease,
+                timeout=timeout,
+                record_gap=self._gap_recorders.get(group),
             )
 
         return PartitionedSubscription(

@@ -12,6 +12,7 @@ from postroom.brokers.mapping import decode_text
 from postroom.brokers.partitions import MOVE, mismatch
 from postroom.brokers.redis import mapping, scripts
 from postroom.brokers.redis.client import Client
+from postroom.brokers.redis.gaps import StreamGap
 from postroom.brokers.redis.layout import Layouts
 from postroom.brokers.redis.mapping import Fields
 from postroom.brokers.redis.protocol import (
@@ -75,6 +76,7 @@ class Consumer:
         """Act as consumer `name`; others claim entries that are idle for `lease` seconds."""
         self.group = names.group(group)
         self.source = names.source
+        self._own_group = group
         self._dead = names.dead(group)
         self.name = name
         self._client = client
@@ -123,6 +125,11 @@ class Consumer:
         [reply] = await self._client.run(made)
         if not has_prefix(reply, ("BUSYGROUP",)):
             self.checked(reply)
+        await self.gap(topic).start()
+
+    def gap(self, topic: str) -> StreamGap:
+        """Return the group's gap in the topic's stream."""
+        return StreamGap(self._client, self._names, self._own_group, topic, self.name)
 
     async def refresh_groups(self, topic: str) -> None:
         """Record the topic's current groups, for `restore`."""

@@ -9,10 +9,12 @@ from typing import Any, Self
 from postroom._internal.clock import LONGEST, SystemClock
 from postroom._internal.store_clock import store_now
 from postroom._internal.tasks import wait_at_most
+from postroom.broker import Gap
 from postroom.brokers.mapping import decode_text
 from postroom.brokers.redis import mapping
 from postroom.brokers.redis.client import Client
 from postroom.brokers.redis.consumer import AckBatcher, Consumer, Entry, GroupMissing, Trimmed
+from postroom.brokers.redis.gaps import GapWatch
 from postroom.brokers.redis.protocol import Reply
 from postroom.brokers.subscription import BufferedSubscription
 from postroom.errors import BrokerUnavailable, DeliveryLost, printable
@@ -41,6 +43,7 @@ class Subscription(BufferedSubscription["RedisDelivery"]):
         lease: float,
         timeout: float,
         single: bool = False,
+        record_gap: Callable[[Gap], Awaitable[None]] | None = None,
     ) -> None:
         """Receive as `consumer`, over the dedicated connection `reader`.
 
@@ -50,6 +53,7 @@ class Subscription(BufferedSubscription["RedisDelivery"]):
         self.consumer = consumer
         self._reader = reader
         self._topics = tuple(dict.fromkeys(topics))
+        self._gaps = GapWatch({topic: consumer.gap(topic) for topic in self._topics}, record_gap)
         self._prefetch = prefetch
         self._lease = lease
         self._block = min(_BLOCK, lease / 3)
@@ -92,6 +96,7 @@ class Subscription(BufferedSubscription["RedisDelivery"]):
         self.closed = True
         self._changed.set()
         await self.freeze()
+        await self._gaps.close()
         await self._reader.close()
         try:
             for topic in self._topics:
@@ -155,8 +160,13 @@ class Subscription(BufferedSubscription["RedisDelivery"]):
             while self._behind or self._capacity() <= 0 or not self._may_read():
                 self._room.clear()
                 await self._room.wait()
+            if self._gaps.is_due:
+                await self._gaps.check()
+                continue  # it may have lost its room or its lease meanwhile
             count = max(1, self._capacity() // len(self._topics))
-            await self._receive(await self._fetch(count))
+            entries = await self._fetch(count)
+            self._gaps.received([entry.topic for entry in entries])
+            await self._receive(entries)
 
     async def _fetch(self, count: int) -> list[Entry]:
         wanted = self.consumer.read(self._topics, count, int(self._block * 1000))

@@ -64,6 +64,10 @@ class Names:
         """Return the sorted set of the entries that wait for a retry, scored by due time."""
         return f"{self._base}.delayed:{_escaped(group)}:{topic}".encode()
 
+    def gap(self, group: str, topic: str) -> bytes:
+        """Return the key that notes a group's trimmed entries until its consumer records them."""
+        return f"{self._base}.gap:{_escaped(group)}:{topic}".encode()
+
     def active(self, group: str) -> bytes:
         """Return the key that names a group's single active consumer."""
         part = "" if self.partition is None else f".{self.partition}of{self.partitions}"

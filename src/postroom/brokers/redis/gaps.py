@@ -1,0 +1,127 @@
+"""Find the entries that were trimmed before a group had read them.
+
+Redis shows such a gap only until the group reads past it. A script therefore notes it in a key,
+where it stays until the consumer has recorded it.
+"""
+
+import asyncio
+import time
+from collections import Counter
+from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
+from contextlib import suppress
+
+from postroom.broker import Gap
+from postroom.brokers.redis import scripts
+from postroom.brokers.redis.client import Client
+from postroom.brokers.redis.topology import Names
+from postroom.errors import BrokerUnavailable
+
+_CHECK_INTERVAL = 0.1
+"""The fewest seconds between two checks, so that a busy consumer does not pay for each read."""
+_RECORD_INTERVAL = 5.0
+"""The same for records, because a consumer that is too slow finds a new loss at each check."""
+
+
+class StreamGap:
+    """The gap of one group in one stream. Its calls can raise BrokerUnavailable."""
+
+    def __init__(
+        self, client: Client, names: Names, group: str, topic: str, consumer: str = ""
+    ) -> None:
+        self._client = client
+        self._keys = [names.stream(topic), names.gap(group, topic)]
+        self._group = group
+        self._redis_group = names.group(group)
+        self._topic = topic
+        self._consumer = consumer
+        self.received = 0
+        """How many new entries the consumer has read since the last `note`."""
+        self._earlier: tuple[int, int] | None = None
+        """The group's number of read entries at the last `note`, if trusted, and the time."""
+        self._note = b""
+
+    async def read(self) -> Gap | None:
+        """Return the gap, and change nothing."""
+        await self._check("read")
+        return self._gap()
+
+    async def start(self) -> None:
+        """Let Redis count the entries that a new group reads; without that, it shows no gap."""
+        await self._check("start")
+
+    async def note(self) -> bool:
+        """Keep the gap beyond the group's next read; return whether there is one.
+
+        The consumer must not be reading meanwhile.
+        """
+        since = () if self._earlier is None else (*self._earlier, self._consumer, self.received)
+        self._earlier, self.received = None, 0
+        await self._check("note", *since)
+        return bool(self._note)
+
+    async def record(self, record: Callable[[Gap], Awaitable[None]]) -> None:
+        """Pass on the noted gap, and then delete its note unless that has grown."""
+        note = self._note
+        if (gap := self._gap()) is not None:
+            await record(gap)
+            await self._client.script(scripts.GAP, self._keys, self._redis_group, "forget", note)
+
+    async def _check(self, *arguments: str | int) -> None:
+        reply = await self._client.script(scripts.GAP, self._keys, self._redis_group, *arguments)
+        # After an error, the stream is missing or the server is full; other commands report that.
+        if isinstance(reply, list):
+            self._note, read, time_ms = reply
+            self._earlier = None if read < 0 else (read, time_ms)
+
+    def _gap(self) -> Gap | None:
+        if not self._note:
+            return None
+        entry, start, count = self._note.decode().split()
+        log = f"stream {self._keys[0].decode()} after entry {entry}"
+        end = int(start) + int(count)
+        return Gap(group=self._group, topic=self._topic, log=log, start=int(start), end=end)
+
+
+class GapWatch:
+    """Checks the streams of one reader before its reads, and records their gaps."""
+
+    def __init__(
+        self, streams: Mapping[str, StreamGap], record: Callable[[Gap], Awaitable[None]] | None
+    ) -> None:
+        """Watch these streams by topic. Without `record`, the gaps stay noted in Redis."""
+        self._streams = streams
+        self._record = record
+        self._check_at = self._record_at = 0.0
+        self._recording: asyncio.Task[None] | None = None
+
+    @property
+    def is_due(self) -> bool:
+        """Whether the next read needs a `check` first."""
+        return time.monotonic() >= self._check_at
+
+    def received(self, topics: Iterable[str]) -> None:
+        """Count the entries of a read, given the topic of each."""
+        for topic, count in Counter(topics).items():
+            self._streams[topic].received += count
+
+    async def check(self) -> None:
+        """Note the gaps, and start to record them. Raises BrokerUnavailable."""
+        noted = [stream for stream in self._streams.values() if await stream.note()]
+        now = time.monotonic()
+        self._check_at = now + _CHECK_INTERVAL
+        is_idle = self._recording is None or self._recording.done()
+        if noted and is_idle and now >= self._record_at:
+            self._record_at = now + _RECORD_INTERVAL
+            self._recording = asyncio.ensure_future(self._record_all(noted))
+
+    async def close(self) -> None:
+        """Stop recording; the notes stay for the next consumer."""
+        if self._recording is not None:
+            self._recording.cancel()
+            await asyncio.wait((self._recording,))
+
+    async def _record_all(self, streams: Sequence[StreamGap]) -> None:
+        if self._record is not None:
+            with suppress(BrokerUnavailable):  # the note stays, and the reader reports the outage
+                for stream in streams:
+                    await stream.record(self._record)
