@@ -1,26 +1,24 @@
 """A consumer on MySQL and MariaDB, through every client."""
 
 import threading
-from contextlib import AsyncExitStack, asynccontextmanager, contextmanager, suppress
+from contextlib import contextmanager, suppress
 from dataclasses import replace
 from datetime import timedelta
 
 import pymysql
 import pytest
-from sqlalchemy.ext.asyncio import async_sessionmaker
-from sqlalchemy.orm import sessionmaker
 
 from postroom import Consumer, events
-from postroom.connections import mysql_transactions, run, run_async
+from postroom.connections import run, run_async
 from postroom.connections.at_once import at_once
 from postroom.consumer import ParkGaps
 from postroom.consumer.transactions.checks import uses_other_database
 from postroom.consumer.transactions.database import ConsumerDatabase
 from postroom.errors import HandlerTimeout, StoreUnavailable
 from postroom.statement import Statement
-from tests.connections.mysql import lose_deadlock, mysql_place, on_servers, result
+from tests.connections.mysql import lose_deadlock, on_servers, result
 from tests.consumer.conftest import OrderPlaced, _message, numbers
-from tests.consumer.postgresql import PostgresqlBilling
+from tests.consumer.mysql import mysql_billing
 from tests.support.mysql import connect_arguments, query
 from tests.support.servers import mysql_servers, needed
 from tests.support.waiting import until
@@ -30,27 +28,6 @@ KINDS = (
     *("connection pymysql", "session mysqldb", "async connection aiomysql"),
     "async session asyncmy",
 )
-
-
-@asynccontextmanager
-async def mysql_billing(kind, server):
-    client = kind.split()[-1]
-    with mysql_place(server) as place:
-        async with AsyncExitStack() as stack:
-            if "connection" in kind or "session" in kind:
-                awaited = "async" in kind
-                engine = (place.async_engine if awaited else place.engine)(client, pool_size=8)
-                stack.push_async_callback(lambda: result(engine.dispose()))
-                sessions = (async_sessionmaker if awaited else sessionmaker)(engine)
-                begin = sessions.begin if "session" in kind else engine.begin
-            else:
-                begin = mysql_transactions(lambda: place.connect(client))
-                stack.callback(begin.close)
-            billing = PostgresqlBilling(kind, place, begin)
-            for part in (billing.store, billing.broker):
-                await part.open()
-                stack.push_async_callback(part.close)
-            yield billing
 
 
 @pytest.fixture(params=on_servers(KINDS, ("mysqldb", "async session asyncmy")))

@@ -7,6 +7,7 @@ from datetime import datetime, timedelta
 from typing import Literal, NamedTuple, Protocol, runtime_checkable
 
 from postroom._internal.reserved_rows import RUNNING_IN, worker_named_by
+from postroom.events import SkipReason
 from postroom.lane import Lane
 from postroom.message import Entry
 from postroom.outcome import Settled
@@ -78,6 +79,31 @@ class HandlerStats:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
+class SkipCount:
+    """The deliveries of one type that ended without an effect, for one reason."""
+
+    reason: SkipReason
+    type: str
+    """Shortened and escaped; `_other` stands for the types after the first 50."""
+    count: int
+    streak: int
+    """How many of them came after the worker's last effect."""
+    first_at: datetime
+    last_at: datetime
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class RuleStats:
+    """Whether the rule of `ids`, `type_from`, `key_from` or `version_from` finds its field."""
+
+    option: str
+    rule: str
+    has_found: bool
+    missed: int
+    """The messages in which it found nothing, until it first did."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
 class Worker:
     """One consumer in one process, as of its last heartbeat."""
 
@@ -111,6 +137,26 @@ class Worker:
     """What was saturated in those seconds."""
     is_standing_by: bool = False
     """Whether it waits for another consumer to leave an existing queue."""
+    skipped: Sequence[SkipCount] = ()
+    """These, `rules` and `effects` include the counts of the ended workers that it has deleted."""
+    rules: Sequence[RuleStats] = ()
+    effects: int | None = None
+    """How many messages took effect; None for a release that does not count skips."""
+    last_effect_at: datetime | None = None
+
+    @property
+    def effect_count(self) -> int:
+        """`effects`, or else the recent successes."""
+        if self.effects is None:
+            return sum(stats.succeeded for stats in self.handlers)
+        return self.effects
+
+    @property
+    def latest_effect_at(self) -> datetime | None:
+        """`last_effect_at`, or else the last success, which may be an ignored error."""
+        if self.effects is None:
+            return max(filter(None, (each.last_success_at for each in self.handlers)), default=None)
+        return self.last_effect_at
 
     @property
     def is_alive(self) -> bool:

@@ -5,10 +5,12 @@ it, peers wait for locks instead (see `PeerHeartbeats`), and `cancel` gets no co
 """
 
 import asyncio
+import math
 import os
 import socket
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
+from contextlib import suppress
 from datetime import datetime, timedelta
 from functools import cache
 from importlib import metadata
@@ -16,6 +18,7 @@ from typing import Literal
 from zlib import crc32
 
 from postroom._internal.redact import without_credentials
+from postroom._internal.skip_advice import ENOUGH, Advice, skip_advice
 from postroom._internal.tasks import timeout_after
 from postroom.abilities.workers import RecordsWorkers, RunningAttempt, Worker, fingerprint
 from postroom.consumer.attempts.bottleneck import UsageWindow, find_bottleneck
@@ -39,6 +42,8 @@ _KEEP_OTHERS = timedelta(days=35)
 """The same for a consumer that has no worker left to keep its last success."""
 _FIX = "grant select, insert, update and delete on postroom_worker and postroom_cancel"
 _TIMEOUTS_TO_WARN = 3
+_PEERS_INTERVAL = 60.0
+"""Seconds before the peers' records are asked again whether they explain this worker's skips."""
 _POOLER_FIX = (
     "unless the database is down, handlers fill a pooler's connections: make its pool larger than "
     "the `concurrency` of all workers together"
@@ -54,6 +59,13 @@ class Heartbeat:
         self._store = store
         self._running = parts.running
         self._stats = parts.running.stats
+        self._skips = parts.skips
+        self._rules = parts.rules
+        self._adopted: set[str] = set()
+        """The ended workers whose counts it has taken over, until their records are deleted."""
+        self._advised: set[str] = set()
+        self._peers_at = 0.0
+        self._was_suspect = False
         self._window = UsageWindow()
         self._cancellations = parts.cancellations
         self._has_started = self._cancellations.first_heartbeat = asyncio.Event()
@@ -77,6 +89,8 @@ class Heartbeat:
         # At once, before a handler on SQLite can keep the store busy.
         await self._beat("running", self._timeout)
         self._has_started.set()
+        if not self._cleanup_at and running.are_recorded and not self._has_failed:
+            await self._beat("running", self._timeout)  # see `_ended_workers`
         while True:
             due = time.monotonic() + running.tick
             await asyncio.sleep(running.tick)
@@ -84,6 +98,7 @@ class Heartbeat:
             is_news = self._state() != self._last and running.are_recorded
             if is_news or time.monotonic() >= self._due_at or self._is_activity_unreported():
                 await self._beat("stopping" if running.is_stopping else "running", self._timeout)
+                await self._advise(ENOUGH)
 
     def _state(self) -> object:
         """Return what is reported as soon as it changes."""
@@ -97,9 +112,48 @@ class Heartbeat:
         """Record the stop, unless the database is failing."""
         if self._running.are_recorded and not self._has_failed:
             await self._beat("stopped", _SHORT_TIMEOUT)
+        self._peers_at = 0
+        await self._advise(1)
+
+    async def _advise(self, minimum: int) -> None:
+        """Warn once of each note of `status` that this worker has at least `minimum` cases of."""
+        if self._skips.is_empty and not self._rules.unproven:
+            return
+        own = self._report("running", [], 0)
+
+        def unreported(workers: Sequence[Worker]) -> list[Advice]:
+            return [
+                advice
+                for advice in skip_advice(workers)
+                if advice.messages >= minimum and advice.subject not in self._advised
+            ]
+
+        is_suspect = bool(unreported([own]))
+        if not (is_suspect or any(skipped.reason == "ignored" for skipped in own.skipped)):
+            return
+        if is_suspect == self._was_suspect and time.monotonic() < self._peers_at:
+            return
+        self._was_suspect = is_suspect
+        self._peers_at = time.monotonic() + _PEERS_INTERVAL
+        peers: Sequence[Worker] = ()
+        if self._running.are_recorded and not self._has_failed:
+            with suppress(Exception):  # the heartbeat reports it
+                async with timeout_after(_SHORT_TIMEOUT):
+                    peers = await self._store.workers()
+        peers = [peer for peer in peers if peer.consumer == own.consumer]
+        # A recorded copy has the store's times, like those of its peers.
+        if all(peer.name != own.name for peer in peers):
+            peers = [own]
+        for advice in unreported(peers):
+            self._advised.add(advice.subject)
+            self._emit(warning(self._options.name, advice.problem, advice.fix))
+
+    @property
+    def _has_changed(self) -> bool:
+        return self._stats.has_changed or self._skips.has_changed
 
     def _is_activity_unreported(self) -> bool:
-        if not (self._stats.has_changed and self._running.are_recorded):
+        if not (self._has_changed and self._running.are_recorded):
             return False
         return self._due_at - time.monotonic() > _ACTIVE
 
@@ -107,7 +161,7 @@ class Heartbeat:
         running = self._running
         attempts = running.long()
         self._last = self._state()
-        interval = _ACTIVE if self._stats.has_changed else self._idle_interval
+        interval = _ACTIVE if self._has_changed else self._idle_interval
         if attempts:
             interval = _RUNNING_TICKS * running.tick
         self._due_at = time.monotonic() + interval
@@ -120,6 +174,7 @@ class Heartbeat:
                     self._due_at = time.monotonic() + _IDLE
                     return
                 forget = await self._ended_workers() if state == "running" and not attempts else []
+                self._stats.has_changed = self._skips.has_changed = False
                 worker = self._report(state, attempts, interval)
                 requests = await self._store.record_worker(worker, forget=forget)
         except Exception as error:
@@ -153,25 +208,44 @@ class Heartbeat:
         if time.monotonic() < self._cleanup_at or not isinstance(self._store, Store):
             return []
         self._cleanup_at = time.monotonic() + _KEEP_ENDED.total_seconds()
-        ended = [worker for worker in await self._store.workers() if not worker.is_alive]
+        workers = await self._store.workers()
+        ended = [worker for worker in workers if not worker.is_alive and worker.name != self._name]
         if not ended:
             return []
         now = await self._store.now()
-        names = []
-        for worker in ended:
-            is_ours = worker.consumer == self._options.name
-            age = now - worker.seen_at
-            if worker.name != self._name and age > (_KEEP_ENDED if is_ours else _KEEP_OTHERS):
-                names.append(worker.name)
-                if is_ours:
-                    self._stats.adopt(worker, now)
-        return names
+        ours = [worker for worker in ended if worker.consumer == self._options.name]
+        ours = [worker for worker in ours if now - worker.seen_at > _KEEP_ENDED]
+        if any(worker.skipped or worker.rules for worker in ours):
+            # Only one worker may take the counts over, so each must be listed before it tries.
+            if all(worker.name != self._name for worker in workers):
+                self._cleanup_at = 0
+                return []
+            if self._heir(workers) != self._name:
+                ours = []
+        for worker in ours:
+            if worker.name not in self._adopted:
+                self._stats.adopt(worker, now)
+                self._rules.adopt(worker.rules)
+        self._adopted = {worker.name for worker in ours}
+        others = [worker for worker in ended if worker.consumer != self._options.name]
+        others = [worker for worker in others if now - worker.seen_at > _KEEP_OTHERS]
+        return [worker.name for worker in (*ours, *others)]
+
+    def _heir(self, workers: Sequence[Worker]) -> str | None:
+        """Return the consumer's oldest worker that can take over counts now."""
+        candidates = [
+            (worker.started_at, worker.name)
+            for worker in workers
+            if worker.consumer == self._options.name and worker.effects is not None
+            if worker.state == "running" and not worker.running
+        ]
+        return min(candidates)[1] if candidates else None
 
     def _report(self, state: _WorkerState, attempts: list[Attempt], interval: float) -> Worker:
         options = self._options
         now = options.clock.now()
         moment = moments(now)
-        self._stats.has_changed = False
+        last_effect_at = self._skips.last_effect_at
         usage = self._window.usage()
         return Worker(
             name=self._name,
@@ -197,6 +271,10 @@ class Heartbeat:
             is_standing_by=self._running.is_standing_by,
             rate=round(usage.rate, 2) if usage else 0,
             bottleneck=find_bottleneck(usage, self._stats.recent, options) if usage else None,
+            skipped=self._skips.counts(moment),
+            rules=self._rules.stats(),
+            effects=self._skips.effects,
+            last_effect_at=moment(last_effect_at) if math.isfinite(last_effect_at) else None,
         )
 
     def _awaiting_turn(self) -> tuple[str, ...]:

@@ -52,7 +52,7 @@ class Runtime:
         self._stop = stop
         self._parts = parts = SharedParts(options, driver, stepping=stepping)
         self._database = parts.database
-        self._identify = Identifier(options, self._warn)
+        self._identify = Identifier(options, self._warn, counts=parts.rules, skips=parts.skips)
         self._reidentification = Reidentification(parts, self._identify)
         self._acks = Acknowledger(options.name, parts.observers)
         self._catch_up = CatchUp(options)

@@ -14,6 +14,7 @@ from typing import Literal, TextIO
 from postroom import events
 from postroom._internal.observers import has_sensitive_message
 from postroom._internal.redact import redacted
+from postroom._internal.skips import TypeLabels
 from postroom.chain import trace_of
 from postroom.connections.redaction import redact_error
 from postroom.lane import Lane
@@ -64,6 +65,7 @@ _SUMMED: Mapping[type[events.Event], str] = {
     events.Sent: "sent",
     events.Held: "held",
     events.Duplicate: "duplicate",
+    events.Skipped: "skipped",
     events.Stored: "stored",
     events.BatchDivided: "batches divided",
 }
@@ -126,7 +128,7 @@ class LogObserver:
     """An observer that writes events to a standard library logger.
 
     Lifecycle events are INFO, problems WARNING, and dead letters ERROR. Per-message events (sent,
-    committed, held, duplicate) are DEBUG, with one INFO line per window that gives their count.
+    committed, held, skipped) are DEBUG, with one INFO line per window that gives their count.
     Committed ones are counted by type, with their durations, and are INFO if they took a second.
     Other events are limited to `burst` lines of a kind per window and outbox, followed by a line
     with the number suppressed. Payloads, headers, passwords and the row data in database errors are
@@ -154,6 +156,7 @@ class LogObserver:
         self._committed: dict[tuple[str | None, str, str], _Durations] = {}
         """By outbox, consumer and message type."""
         self._committed_since = math.inf
+        self._skipped_types = TypeLabels()
         self._due_at = math.inf
         """When the earliest window ends; cached, because it is checked for every message."""
 
@@ -202,6 +205,9 @@ class LogObserver:
 
     def _add(self, event: events.Event, times: int = 1) -> None:
         group, count = _group_of(event)
+        if isinstance(event, events.Skipped):
+            kind = self._skipped_types.of((event.outbox, event.consumer, event.reason), event.type)
+            group = ("consumer", event.consumer), ("reason", event.reason), ("type", kind)
         if event.outbox is not None:
             group = (("outbox", event.outbox), *group)
         sums = self._sums.get(type(event))

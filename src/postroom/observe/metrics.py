@@ -7,6 +7,7 @@ from functools import cache
 from typing import Any, Literal, Protocol
 
 from postroom import events
+from postroom._internal.skips import TypeLabels
 from postroom._internal.store_clock import store_now
 
 Labels = tuple[str, ...]
@@ -109,6 +110,9 @@ HANDLER_RETRIED = _metric(
     "counter", "handler.retried", "consumer", "Failures that will be retried."
 )
 DEAD_LETTERED = _metric("counter", "dead_lettered", "consumer", "Messages that a consumer gave up.")
+SKIPPED = _metric(
+    "counter", "skipped", "consumer reason type", "Deliveries that ended without an effect."
+)
 
 COMMIT_TO_SENT = _metric(
     "histogram", "commit_to_sent", "route", "Time from put to broker confirm.", seconds=True
@@ -146,7 +150,7 @@ class Exporter(Protocol):
 class EventMetrics:
     """An observer that records counters and histograms; any thread may call it.
 
-    Label values are names from the settings and the code, never from a message.
+    Label values are names from the settings and the code, except for a bounded number of types.
     """
 
     def __init__(self, exporter: Exporter) -> None:
@@ -161,10 +165,12 @@ class EventMetrics:
         )
         self._running: dict[tuple[str, int], tuple[float, str]] = {}
         """By consumer and message object: when its handler began, and the handler's name."""
+        self._types = TypeLabels()
         self._notes: dict[type[events.Event], Callable[[Any], None]] = {
             **dict.fromkeys(_OF_ROUTES, self._count_for_route),
             **dict.fromkeys(_OF_CONSUMERS, self._count_for_consumer),
             events.Sent: lambda event: self._sent((event,)),
+            events.Skipped: self._count_skipped,
             events.Handling: self._handler_began,
             events.Handled: self._handler_ended,
             events.RolledBack: self._handler_ended,
@@ -222,6 +228,10 @@ class EventMetrics:
 
     def _count_for_consumer(self, event: Any, count: int = 1) -> None:
         self._recorder(_OF_CONSUMERS[type(event)], event.outbox, event.consumer)(count)
+
+    def _count_skipped(self, event: events.Skipped) -> None:
+        kind = self._types.of((event.outbox, event.consumer, event.reason), event.type)
+        self._recorder(SKIPPED, event.outbox, event.consumer, event.reason, kind)(1)
 
     def _handler_began(self, event: events.Handling) -> None:
         self._running[event.consumer, id(event.message)] = time.monotonic(), event.handler

@@ -7,6 +7,7 @@ from fnmatch import fnmatchcase
 from functools import partial
 from typing import Literal
 
+from postroom._internal.skip_advice import rule_advice
 from postroom.broker import Keeper, Sample, Sampler, Source
 from postroom.consumer import Consumer
 from postroom.consumer.failures import hide_if_sensitive, reason_of
@@ -110,6 +111,7 @@ class Rehearser:
                 await self._read_broker(consumer, sample, confirm)
         self._report_skipped()
         self._report_ignoring_all()
+        self._report_useless_rules()
         if sample and not self._types:
             text = (
                 "nothing was decoded; check the ignored types, and that this is the producer's "
@@ -147,6 +149,19 @@ class Rehearser:
         for key, row in self._types.items():
             if row.consumer not in working and row.states["sampled"]:
                 self._types[key] = replace(row, result="no_handler", error=error)
+
+    def _report_useless_rules(self) -> None:
+        """Judge the rules by the outbox's messages, where no broker's sample can show them."""
+        for consumer in filter(self._has_only_outbox_sample, self._receivers):
+            error = _useless_rule(self._identifiers[consumer])
+            for key, row in self._types.items():
+                if error and (row.consumer, row.result) == (consumer.name, "ok"):
+                    self._types[key] = replace(row, result="unidentified", error=error)
+
+    def _has_only_outbox_sample(self, consumer: Consumer) -> bool:
+        if consumer.broker is None or not self._identifiers[consumer].has_rules:
+            return False
+        return not isinstance(self._sources.postroom.broker_of(consumer), Sampler)
 
     async def _read_rows(self, database: Database, sample: int) -> None:
         store, before = database.abilities.searchable, None
@@ -221,12 +236,15 @@ class Rehearser:
             self._sources.warn("order", f"{consumer.name}: {problem}; {fix}")
 
         identifier = Identifier(consumer, warn)
-        for sample in samples:
-            delivery = await identifier.run(partial(identifier.of_sample, sample))
+        deliveries = [await identifier.run(partial(identifier.of_sample, each)) for each in samples]
+        useless_rule = _useless_rule(identifier)
+        for delivery in deliveries:
             message = delivery.message
             if self._is_left_out(message):
                 continue
             result, error = await self._judge(consumer, message, identity_error(delivery))
+            if useless_rule and message.payload and result in {"ok", "duplicate"}:
+                result, error = "unidentified", useless_rule
             self._count(consumer, message, "sampled", result, error)
             self._messages.append(
                 RehearsedMessage(
@@ -284,11 +302,11 @@ class Rehearser:
                 await self._add_stored(consumer, row)
 
     async def _as_typed_by(self, consumer: Consumer | None, message: Message) -> Message:
-        if consumer is None or consumer.type_from is None:
+        if consumer is None or not (consumer.type_from or self._has_only_outbox_sample(consumer)):
             return message
         identifier = self._identifiers[consumer]
         delivery = await identifier.run(partial(identifier.of_sample, Sample(message=message)))
-        return replace(message, type=delivery.message.type)
+        return replace(message, type=delivery.message.type) if consumer.type_from else message
 
     async def _add_stored(self, consumer: Consumer, row: Entry) -> None:
         identifier = self._identifiers[consumer]
@@ -359,6 +377,15 @@ class Rehearser:
             is_unknown = isinstance(error, UnknownType)
             return "no_handler" if is_unknown else "undecodable", reason_of(error)
         return "ok", None
+
+
+def _useless_rule(identifier: Identifier) -> str | None:
+    """Return the error of the first rule that has found nothing in the whole sample."""
+    for stats in identifier.counts.stats():
+        if stats.missed and not stats.has_found:
+            advice = rule_advice(stats.option, stats.rule, stats.missed)
+            return f"{advice.problem}; {advice.fix}"
+    return None
 
 
 def _must_decode(consumer: Consumer, message: Message) -> bool:

@@ -10,7 +10,14 @@ from dataclasses import fields, replace
 from datetime import datetime, timedelta
 from typing import Any, TypeVar, cast
 
-from postroom.abilities.workers import FinishedAttempt, HandlerStats, RunningAttempt, Worker
+from postroom.abilities.workers import (
+    FinishedAttempt,
+    HandlerStats,
+    RuleStats,
+    RunningAttempt,
+    SkipCount,
+    Worker,
+)
 
 T = TypeVar("T")
 
@@ -18,6 +25,8 @@ _LISTS: Mapping[str, type] = {
     "handlers": HandlerStats,
     "running": RunningAttempt,
     "finished": FinishedAttempt,
+    "skipped": SkipCount,
+    "rules": RuleStats,
 }
 
 

@@ -3,12 +3,14 @@
 from collections.abc import Mapping, Sequence
 from dataclasses import asdict
 from datetime import datetime
+from itertools import groupby
 from typing import Any
 
 from rich.console import Group, RenderableType
 from rich.text import Text
 
 from postroom.abilities.tasks import ScheduleRecord
+from postroom.abilities.workers import SkipCount
 from postroom.broker import QueueStatus
 from postroom.checks.finding import Program
 from postroom.cli.outboxes import about, outboxes_by_item
@@ -18,13 +20,15 @@ from postroom.message import State
 from postroom.operations import BrokerStatus, RunningMessage, Status
 from postroom.operations.notices import with_outbox_option
 from postroom.operations.running import running_for
+from postroom.operations.status import skips
 from postroom.operations.status.model import Overview
 from postroom.operations.status.totals import totals
-from postroom.route import DEFAULT_BROKER
+from postroom.route import DEFAULT_BROKER, type_title
 from postroom.store import Pause
 
 _COLUMNS = ("outbox", "health", "unsent", "oldest", "queued", "stored", "dead", "relays")
 _LOCAL_COLUMNS = ("outbox", "health", "stored", "dead")
+_SHOWN_TYPES = 10
 _SHARED = ("consumers", "needs_broker", "broker", "brokers", "warnings", "notes")
 
 
@@ -70,6 +74,7 @@ def status_document(status: Status, outbox: str | None = None) -> dict[str, Any]
                 "operator_pause": pause_document(consumer.operator_pause),
                 "handled_ids": consumer.handled_ids,
                 "attempts": [attempt_document(attempt, status.at) for attempt in consumer.attempts],
+                "skipped": [_skip_document(total) for total in consumer.skipped],
             }
             for consumer in status.consumers
         },
@@ -80,6 +85,16 @@ def status_document(status: Status, outbox: str | None = None) -> dict[str, Any]
         "problems": [finding.sentence(outbox) for finding in status.findings],
         "warnings": _notices(status, "warning"),
         "notes": _notices(status, "note"),
+    }
+
+
+def _skip_document(total: SkipCount) -> dict[str, Any]:
+    return {
+        "reason": total.reason,
+        "type": total.type,
+        "count": total.count,
+        "first_at": total.first_at,
+        "last_at": total.last_at,
     }
 
 
@@ -146,6 +161,7 @@ def tables(status: Status) -> list[RenderableType]:
         parts += [_relay_table(status), Text()]
     if status.consumers:
         parts += [_consumer_table(status), Text(), *attempt_lines(status)]
+        parts += _skip_table({None: status})
     if status.schedules:
         parts += [_schedule_table(status), Text()]
     if queues := [queue for broker in status.brokers for queue in broker.queues or ()]:
@@ -160,17 +176,25 @@ def tables(status: Status) -> list[RenderableType]:
     return parts
 
 
-def _problem_lines(status: Status, problems: Sequence[str]) -> list[Text]:
-    """Render these problems, and the warnings and notes of the status."""
+def _problem_lines(
+    status: Status, problems: Sequence[str], outbox_notes: Sequence[str] = ()
+) -> list[Text]:
+    """Render these problems, the warnings and notes of the status, and those on skips elsewhere."""
     problems = [*problems, *(f"warning: {each}" for each in _notices(status, "warning"))]
     lines = [
         Text(printable(f"! {reworded(problem)}", kept=""), style="yellow") for problem in problems
     ]
-    notes = _notices(status, "note")
-    if not problems:
+    notes = [*_notices(status, "note"), *outbox_notes]
+    if not problems and (outbox_notes or _skip_notes(status)):
+        lines.append(Text("messages may be skipped or repeated by mistake", style="yellow"))
+    elif not problems:
         scope = " in what can be inspected" if notes else ""
         lines.append(Text(f"no problems found{scope}", style="green"))
     return lines + [Text(printable(f"note: {each}", kept="")) for each in notes]
+
+
+def _skip_notes(status: Status) -> list[str]:
+    return [notice.message for notice in status.warnings if notice.code == skips.CODE]
 
 
 def _notices(status: Status, level: str) -> list[str]:
@@ -248,6 +272,24 @@ def _consumer_table(status: Status) -> RenderableType:
     return build_table(columns, rows)
 
 
+def _skip_table(statuses: Mapping[str | None, Status]) -> list[RenderableType]:
+    """Render the largest counts of each consumer and reason; the statuses are by outbox."""
+    rows: list[tuple[object, ...]] = []
+    for outbox, status in statuses.items():
+        for inbox in status.consumers:
+            name = inbox.name if outbox is None else f"{inbox.name} of {outbox}"
+            for reason, group in groupby(inbox.skipped, key=lambda total: total.reason):
+                counts = list(group)
+                for total in counts[:_SHOWN_TYPES]:
+                    times = (f"{age(at, status.at)} ago" for at in (total.first_at, total.last_at))
+                    rows.append((name, reason, type_title(total.type), total.count, *times))
+                if rest := counts[_SHOWN_TYPES:]:
+                    count = sum(total.count for total in rest)
+                    rows.append((name, reason, "others, which --json lists", count, None, None))
+    columns = ("consumer", "skipped as", "type", "count", "first", "last")
+    return [build_table(columns, rows), Text()] if rows else []
+
+
 def _schedule_table(status: Status) -> RenderableType:
     rows = [
         (
@@ -314,6 +356,10 @@ def overview_screen(overview: Overview, program: Program) -> RenderableType:
             for finding, names in own.items()
         ),
     ]
+    readable: dict[str | None, Status] = {
+        name: status for name, status in overview.outboxes.items() if isinstance(status, Status)
+    }
+    notes = [f"outbox {name}: {note}" for name in readable for note in _skip_notes(readable[name])]
     return Group(
         *_broker_lines(overview.shared),
         Text(),
@@ -321,14 +367,10 @@ def overview_screen(overview: Overview, program: Program) -> RenderableType:
         if rows
         else Text("there is no outbox"),
         Text(),
-        *(
-            line
-            for name, status in overview.outboxes.items()
-            if isinstance(status, Status)
-            for line in attempt_lines(status, name)
-        ),
+        *(line for name, status in readable.items() for line in attempt_lines(status, name)),
+        *_skip_table(readable),
         *tables(overview.shared),
-        *_problem_lines(overview.shared, problems),
+        *_problem_lines(overview.shared, problems, notes),
     )
 
 

@@ -51,6 +51,8 @@ class Attempts:
         self._stopper = parts.stopper
         self._crash_loops = parts.crash_loops
         self._cancellations = parts.cancellations
+        self._skips = parts.skips
+        self._stopped = parts.stopped
         self.failures = FailureClassifier(parts)
         self.calls = Calls(parts)
         self.batches = Batches(parts, self.failures)
@@ -147,6 +149,8 @@ class Attempts:
         if cancellation := self._cancellations.of(message.id):
             self._cancellations.warn_of_broker_replay()
             return await self._without_handler(attempt, cancellation)
+        if not attempt.is_head:
+            await self._stopped.refresh()
         try:
             refusal = await self._crash_loops.take_turn(attempt)
         except NotAdmittedError:
@@ -206,6 +210,7 @@ class Attempts:
         message = attempt.message
         # `ignore` never applies to Unavailable: ignoring an outage would lose the effect.
         if isinstance(outcome, Failed) and self.failures.is_ignored(message, outcome.error):
+            attempt.is_ignored = True
             outcome = await self._without_handler(attempt)
         if outcome is Result.DUPLICATE and message.id in self._active.stored:
             outcome = Result.STORED  # stored while it waited for its transaction
@@ -214,6 +219,8 @@ class Attempts:
             if message.version is not None:
                 self._versions.committed(message)
             self._emit(self._event_of(outcome, message, attempt.began))
+            if attempt.is_ignored and outcome is Result.DONE:
+                self._skips.add(message, "ignored")
         if attempt.is_recovered:
             await self._crash_loops.reset(attempt, outcome)
         attempt.outcome = outcome

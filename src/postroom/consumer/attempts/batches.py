@@ -92,6 +92,7 @@ class Batches:
         self._versions = parts.versions
         self._deduplicator = parts.deduplicator
         self._cancellations = parts.cancellations
+        self._stopped = parts.stopped
         self._crash_loops = parts.crash_loops
         self._failures = failures
         self._running = parts.running
@@ -126,6 +127,8 @@ class Batches:
         began = options.clock.elapsed()
         if await self._cancellations.refresh(0 if recovered else self._running.tick):
             return Split(0)  # the single-message path reports the outage
+        if not is_head:
+            await self._stopped.refresh()
         items: dict[str, BatchItem] = {}
         for index, message in enumerate(messages):
             item = None if message is None else await self._item_of(message)

@@ -14,6 +14,7 @@ from postroom._internal.observers import Observers
 from postroom._internal.tasks import timeout_after, to_its_end
 from postroom.connections.commit_guard import CommitGuard, check_and_guard
 from postroom.connections.transaction import JoinedTransaction
+from postroom.consumer.attempts.stopped_messages import StoppedMessages
 from postroom.consumer.failures import LeaseLostError, hide_if_sensitive, reason_of, warning
 from postroom.consumer.options import ConsumerOptions
 from postroom.consumer.result import Result
@@ -87,7 +88,9 @@ class Deduplicator:
         database: ConsumerDatabase,
         versions: VersionTracker,
         observers: Observers,
+        dead: StoppedMessages,
     ) -> None:
+        self._dead = dead
         self._options = options
         self._database = database
         self._inbox = database.inbox
@@ -140,7 +143,10 @@ class Deduplicator:
     ) -> CommitGuard | Result:
         handlers = self._options.handlers
         key = None if is_head else message.key
-        if not handlers.skips_inbox or handlers.uses_inbox(message):
+        if not is_head and message.id in self._dead.ids and handlers.uses_inbox(message):
+            await joined.require(driver_of(self._options.store))
+            guard = None  # its dead letter makes it a duplicate
+        elif not handlers.skips_inbox or handlers.uses_inbox(message):
             guard = await self._inbox.mark(joined, message.id, key=key)
         else:
             guard = await self._unless_blocked(joined, key)
@@ -155,6 +161,9 @@ class Deduplicator:
         self, joined: JoinedTransaction, messages: list[Message], is_head: bool
     ) -> CommitGuard | None:
         handlers = self._options.handlers
+        dead = self._dead.ids
+        if dead and not is_head and any(message.id in dead for message in messages):
+            raise SeenBefore
         guard = None
         if handlers.skips_inbox:
             keys = (message.key for message in messages if not handlers.uses_inbox(message))
@@ -246,8 +255,9 @@ class Deduplicator:
         return self._stopped.get(message.id)
 
     def forget(self, message: Message) -> None:
-        """Let a replay of the message run."""
-        self._stopped.pop(message.id, None)
+        """Let a replay of the message run, but no further delivery."""
+        if self._stopped.pop(message.id, None) is not None:
+            self._dead.add(message.id)
 
     def _stop(self, messages: Sequence[Message], reason: str) -> None:
         if not self._repeats_commits:

@@ -11,8 +11,11 @@ from postroom.consumer.attempts.cancellations import Cancellations
 from postroom.consumer.attempts.crash_loops import CrashLoopGuard
 from postroom.consumer.attempts.deduplication import Deduplicator
 from postroom.consumer.attempts.peer_heartbeats import PeerHeartbeats
+from postroom.consumer.attempts.rule_counts import RuleCounts
 from postroom.consumer.attempts.running import RunningAttempts
+from postroom.consumer.attempts.skips import Skips
 from postroom.consumer.attempts.stats import AttemptStats
+from postroom.consumer.attempts.stopped_messages import StoppedMessages
 from postroom.consumer.attempts.stopping import HandlerStopper
 from postroom.consumer.middleware import MiddlewareStack
 from postroom.consumer.options import ConsumerOptions
@@ -29,7 +32,9 @@ class AttemptParts:
         self.driver = driver
         self.name = f"{socket.gethostname()}-{os.getpid()}-{token_hex(4)}"
         """Identifies this run in the store."""
-        self.observers = Observers(options.observers)
+        self.skips = Skips(options.name, lambda event: self.observers.emit(event))  # noqa: PLW0108
+        self.observers: Observers = Observers([*options.observers, self.skips])
+        self.rules = RuleCounts(options)
         self.slots = asyncio.Semaphore(options.concurrency)
         """Each running handler holds one."""
         self.active = ActiveTasks()
@@ -37,8 +42,12 @@ class AttemptParts:
         self.is_stepping = stepping
         self.database = ConsumerDatabase(options, self.observers, stepping=stepping)
         self.middleware = MiddlewareStack(options.name, options.handlers)
-        self.deduplicator = Deduplicator(options, self.database, self.versions, self.observers)
-        self.running = RunningAttempts(options, AttemptStats(options, self.observers, self.name))
+        stats = AttemptStats(options, self.observers, self.name, self.skips)
+        self.running = RunningAttempts(options, stats)
+        self.stopped = StoppedMessages(options, self.running.tick, stepping=stepping)
+        self.deduplicator = Deduplicator(
+            options, self.database, self.versions, self.observers, self.stopped
+        )
         self.stopper = HandlerStopper(options, self.running)
         self.crash_loops = CrashLoopGuard(options, self.database)
         self.cancellations = Cancellations(options, self.running, self.stopper)

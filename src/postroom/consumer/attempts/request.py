@@ -91,6 +91,8 @@ class Attempt:
     """Whether the event loop stood still during its call, until the lease had expired."""
     may_have_committed: bool = False
     """Whether the commit raised an error, or the handler ended the transaction itself."""
+    is_ignored: bool = False
+    """Whether `errors` has ignored its error."""
     outcome: AttemptOutcome | None = None
     error: BaseException | None = None
     """What it raised, whatever the outcome."""

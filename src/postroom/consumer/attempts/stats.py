@@ -12,6 +12,7 @@ from uuid import UUID
 from postroom._internal.observers import Observers
 from postroom.abilities.workers import FinishedAttempt, HandlerStats, Worker, fingerprint
 from postroom.consumer.attempts.request import Attempt
+from postroom.consumer.attempts.skips import Skips
 from postroom.consumer.failures import CancelledByRequest
 from postroom.consumer.options import ConsumerOptions
 from postroom.consumer.result import Failed, Result
@@ -83,7 +84,10 @@ _Finished = tuple[float, str, str, Ending, float]
 class AttemptStats:
     """Times are those of `time.monotonic`."""
 
-    def __init__(self, options: ConsumerOptions, observers: Observers, worker: str) -> None:
+    def __init__(
+        self, options: ConsumerOptions, observers: Observers, worker: str, skips: Skips
+    ) -> None:
+        self._skips = skips
         self._consumer = options.name
         self.worker = worker
         self._handlers = options.handlers
@@ -117,6 +121,7 @@ class AttemptStats:
             error,
             is_long=attempt.is_recorded,
             has_transaction=attempt.returned < math.inf,
+            is_skipped=attempt.is_ignored or outcome is not Result.DONE,
         )
         if seconds >= _NOTED:
             name = self._handlers.name_of(attempt.message)
@@ -135,6 +140,7 @@ class AttemptStats:
         *,
         is_long: bool = False,
         has_transaction: bool = True,
+        is_skipped: bool = False,
     ) -> None:
         """Count one message."""
         kind = message.type
@@ -151,6 +157,9 @@ class AttemptStats:
             handler.last_success_at = now
             self.succeeded += 1
             self.recent.append(Success(now, seconds, message.key, has_transaction))
+            if not is_skipped:
+                self._skips.effects += 1
+                self._skips.last_effect_at = now
         elif ending == "failed":
             counts.failed += 1
             self.failed += 1
@@ -161,13 +170,14 @@ class AttemptStats:
         counts.max_seconds = max(counts.max_seconds, seconds)
 
     def adopt(self, ended: Worker, now: datetime) -> None:
-        """Keep the last success and failure of a worker whose record is about to be deleted."""
+        """Keep the skips and the last outcomes of a worker whose record is about to be deleted."""
 
         def monotonic(moment: datetime | None) -> float:
             if moment is None:
                 return -math.inf
             return time.monotonic() - (now - moment).total_seconds()
 
+        self._skips.adopt(ended, monotonic)
         for stats in ended.handlers:
             handler = self._by_type.get(stats.type)
             if handler is None:

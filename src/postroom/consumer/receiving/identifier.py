@@ -13,6 +13,8 @@ from postroom.codecs.decoding import Body
 from postroom.codecs.errors import JSON_ERRORS
 from postroom.codecs.foreign import SERVICE_ID, sender_id
 from postroom.codecs.serializers import reader
+from postroom.consumer.attempts.rule_counts import RuleCounts
+from postroom.consumer.attempts.skips import Skips
 from postroom.consumer.failures import reason_of
 from postroom.consumer.options import ConsumerOptions
 from postroom.consumer.receiving.identity import (
@@ -22,6 +24,7 @@ from postroom.consumer.receiving.identity import (
     RequeuedIds,
     broker_id_if_repeated,
     fit_to_row,
+    identity_error,
 )
 from postroom.consumer.receiving.rules import Rules, UnidentifiedError, Warn, as_sensitive
 from postroom.consumer.result import Action
@@ -47,7 +50,16 @@ class _SampledDelivery(Sample):
 class Identifier:
     """Normalizes a delivery from any producer so that the inbox and outbox tables can store it."""
 
-    def __init__(self, options: ConsumerOptions, warn: Warn = lambda _problem, _fix: None) -> None:
+    def __init__(
+        self,
+        options: ConsumerOptions,
+        warn: Warn = lambda _problem, _fix: None,
+        *,
+        counts: RuleCounts | None = None,
+        skips: Skips | None = None,
+    ) -> None:
+        self.counts = counts or RuleCounts(options)
+        self._skips = skips
         self._options = options
         self._handlers = options.handlers
         self._policy = options.failures
@@ -57,7 +69,7 @@ class Identifier:
         self._warn = warn
         self._unreported: deque[tuple[str, str]] = deque()
         """The warnings from a thread, which `run` reports on the event loop."""
-        self._rules = Rules(options, self._warn_later if self._may_block else warn)
+        self._rules = Rules(options, self._warn_later if self._may_block else warn, self.counts)
         self._requeued = RequeuedIds() if options.ids is every_delivery else None
         self._reads_foreign_format = options.source != Source() or any(
             (options.type_from, options.key_from, options.version_from)
@@ -86,14 +98,21 @@ class Identifier:
                 self._warn(*self._unreported.popleft())
 
     async def of_delivery(self, delivery: Delivery) -> Delivery:
-        """Identify a delivery; a codec's outage gives an error that pauses the consumer."""
+        """Identify a delivery; a codec's outage gives an error that pauses the consumer.
+
+        One that is to be ignored is counted here, because only its acknowledgement is left.
+        """
         try:
-            return await self.run(lambda: self(delivery)) if self._may_block else self(delivery)
+            result = await self.run(lambda: self(delivery)) if self._may_block else self(delivery)
         except CodecUnavailable as outage:
             identified = IdentifiedDelivery(delivery, delivery.message)
             identified.error = UnidentifiedError(outage.reason)
             identified.error.action = "pause"
             return identified
+        error = None if result is delivery else identity_error(result)
+        if error is not None and error.action == "ignore" and self._skips is not None:
+            self._skips.add(result.message, "ignored")
+        return result
 
     def __call__(self, delivery: Delivery) -> Delivery:
         """Return the delivery with its identity, and with fields that fit in a row."""
@@ -177,6 +196,8 @@ class Identifier:
             self._report_if_ignored(identified.error, message)
         elif self._options.versions or self._options.version_from:
             self._check_version(message)
+        if self.counts.unproven and message.payload:  # a tombstone has no fields
+            self.counts.add_message(has_handler=self._handlers.find(message) is not None)
         is_typed = not (errors and errors[0].lacks_type)
         if self._reads_foreign_format and is_typed and self._rules.is_ignored(message):
             self._ignore(identified)

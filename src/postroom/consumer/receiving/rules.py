@@ -18,6 +18,7 @@ from postroom.codecs.custom import decode_key
 from postroom.codecs.decoding import TEXT_FIELDS, Body
 from postroom.codecs.foreign import envelope_types
 from postroom.codecs.serializers import codec_of, field_value, has_default_value, wire_name
+from postroom.consumer.attempts.rule_counts import RuleCounts, rule_title
 from postroom.consumer.handlers import Registration
 from postroom.consumer.options import ConsumerOptions
 from postroom.consumer.result import Action
@@ -56,7 +57,8 @@ class UnidentifiedError(Undecodable):
 class Rules:
     """Applies one consumer's rules, and warns once of each reason why a key may lose its order."""
 
-    def __init__(self, options: ConsumerOptions, warn: Warn) -> None:
+    def __init__(self, options: ConsumerOptions, warn: Warn, counts: RuleCounts) -> None:
+        self._unproven = counts.unproven
         self._options = options
         self._handlers = options.handlers
         self._max_bytes = options.max_payload_bytes
@@ -77,12 +79,13 @@ class Rules:
         if not message_id and message.id and isinstance(rule, FieldRule):
             return message.id
         if isinstance(message_id, str) and message_id:
+            self._unproven.discard("ids")
             return message_id
         if message_id:
             raise _error(f"its id is a {type(message_id).__name__}, which is not a string")
         if (why := flaw(message)) is not None:
             raise _error(f"it has no id that could be read: {why}")
-        tried = "" if rule in (own, native, every_delivery) else f" by {_title(rule)}"
+        tried = "" if rule in (own, native, every_delivery) else f" by {rule_title(rule)}"
         raise _error(
             f"it has no id{tried}, so duplicates cannot be detected; unless the message is "
             "malformed, set `ids` on the consumer to take the id from elsewhere"
@@ -99,11 +102,13 @@ class Rules:
                     "`type_from` on the consumer"
                 )
             return self._type_or_topic(message)
-        name = _read_text("type_from", rule, delivery, body)
+        name = self._read_text("type_from", rule, delivery, body)
         is_untyped = message.type in {"", message.topic}
         if name is None and is_untyped and message.type not in self._handlers.names():
             # Otherwise a misspelled rule would give every type to the topic's only handler.
-            raise _error(f"it has no type by {_title(rule)}; correct `type_from` on the consumer")
+            raise _error(
+                f"it has no type by {rule_title(rule)}; correct `type_from` on the consumer"
+            )
         return name or message.type
 
     def _type_or_topic(self, message: Message) -> str:
@@ -134,21 +139,27 @@ class Rules:
     def key_of(self, delivery: Delivery, body: Body) -> str | None:
         """Return the key, before a class's declaration applies. Raises UnidentifiedError."""
         rule = self._options.key_from
-        key = None if rule is None else _read_text("key_from", rule, delivery, body)
+        key = None if rule is None else self._read_text("key_from", rule, delivery, body)
         return delivery.message.key if key is None else key
 
     def version_of(self, delivery: Delivery, body: Body) -> int | None:
         """Return the version, before a class's declaration applies. Raises UnidentifiedError."""
         rule = self._options.version_from
-        text = None if rule is None else _read_text("version_from", rule, delivery, body)
+        text = None if rule is None else self._read_text("version_from", rule, delivery, body)
         if text is None:
             return delivery.message.version
         if (version := _version(text)) is None:
             raise _error(
-                f"its version by {_title(rule)} is not a 64-bit integer; correct `version_from` on "
-                "the consumer"
+                f"its version by {rule_title(rule)} is not a 64-bit integer; correct "
+                "`version_from` on the consumer"
             )
         return version
+
+    def _read_text(self, option: str, rule: Rule, delivery: Delivery, body: Body) -> str | None:
+        text = _read_text(option, rule, delivery, body)
+        if text is not None:
+            self._unproven.discard(option)
+        return text
 
     def with_decoded_key(self, message: Message) -> Message:
         """Decode the key by its topic's codec, whatever the type. Raises UnidentifiedError."""
@@ -314,8 +325,8 @@ def _read(option: str, rule: Rule, delivery: Delivery, body: Body) -> object:
         raise
     except Exception as error:
         raise _error(
-            f"its {_FIELDS[option]} could not be found by {_title(rule)}; unless the message is "
-            f"malformed, correct `{option}` on the consumer"
+            f"its {_FIELDS[option]} could not be found by {rule_title(rule)}; unless the message "
+            f"is malformed, correct `{option}` on the consumer"
         ) from error
 
 
@@ -344,10 +355,6 @@ def _version(text: str | None) -> int | None:
     except ValueError:
         return None
     return number if -INT64_LIMIT <= number < INT64_LIMIT else None
-
-
-def _title(rule: object) -> str:
-    return repr(rule) if isinstance(rule, FieldRule) else getattr(rule, "__name__", "its rule")
 
 
 def _error(reason: str) -> UnidentifiedError:

@@ -31,6 +31,7 @@ class DebouncedCalls:
         self._database = parts.database
         self._attempts = parts.attempts
         self._running = parts.running
+        self._skips = parts.skips
         store = parts.options.store
         self._store = store if isinstance(store, Debounces) else None
         self._covered = BoundedCache[tuple[int, str], str]()
@@ -53,7 +54,8 @@ class DebouncedCalls:
         covering_id = self._covered.pop((row.entry.seq, message.id), None)
         if covering_id is None:
             return False
-        await self._database.write(self._options.store.mark(self._options.name, message.id))
+        if await self._database.write(self._options.store.mark(self._options.name, message.id)):
+            self._skips.add_intended(message, "duplicate")
         note = f"debounced: it did not run, because {covering_id} started after its put"
         self._running.stats.note(message, note)
         return True

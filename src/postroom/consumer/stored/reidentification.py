@@ -11,8 +11,10 @@ from contextlib import suppress
 from dataclasses import replace
 
 from postroom import events
+from postroom._internal.cache import BoundedCache
 from postroom.abilities.workers import running_in
 from postroom.consumer.attempts.shared import SharedParts
+from postroom.consumer.failures import skip_event
 from postroom.consumer.receiving.identifier import Identifier
 from postroom.consumer.receiving.rules import UnidentifiedError
 from postroom.consumer.result import Unavailable
@@ -45,6 +47,8 @@ class Reidentification:
         """The seq that the current scan has reached; 0 between scans."""
         self._outage: CodecUnavailable | None = None
         """What ended the last scan, until `check` has reported it."""
+        self._unreported = BoundedCache[int, events.Event]()
+        """By seq: why a row is dropped. It may be read several times before it is settled."""
 
     @property
     def is_scanning(self) -> bool:
@@ -93,6 +97,12 @@ class Reidentification:
                 outage = error
         return {entry.seq: Unavailable(outage.reason) for entry in entries}
 
+    def report_dropped(self, entry: Entry) -> None:
+        """Emit the event of a row that was settled without an attempt."""
+        event = self._unreported.pop(entry.seq, None)
+        if event is not None:
+            self._emit(event)
+
     def _identified(self, entry: Entry) -> Message | UnidentifiedError:
         try:
             return self._identifier.of_stored(entry.message)
@@ -101,7 +111,7 @@ class Reidentification:
 
     async def _check(self, store: Store, entries: Sequence[Entry]) -> Verdicts | None:
         verdicts: Verdicts = {}
-        duplicates = []
+        consumer = self._options.name
         identified = await self._identifier.run(lambda: list(map(self._identified, entries)))
         for entry, message in zip(entries, identified, strict=True):
             if isinstance(message, UnidentifiedError):
@@ -112,21 +122,21 @@ class Reidentification:
             other = await self._with_same_id(store, entry, message)
             if other is not None and (other.type, other.payload) == (message.type, message.payload):
                 verdicts[entry.seq] = Sent()
-                duplicates.append(message)
+                self._unreported[entry.seq] = events.Duplicate(consumer=consumer, message=message)
             elif other is not None:
                 verdicts[entry.seq] = Dead(_ID_CONFLICT, blocks=self._options.failures.park)
             elif isinstance(store, Reidentifies):
                 return None
             elif message.type != entry.message.type:
                 verdicts[entry.seq] = Dead(_OLD_DRIVER, blocks=self._options.failures.park)
-        for message in duplicates:
-            self._emit(events.Duplicate(consumer=self._options.name, message=message))
         return verdicts
 
     def _outcome_of(self, entry: Entry, error: UnidentifiedError) -> Outcome | Unavailable:
         policy = self._options.failures
         match error.action:
             case "ignore":
+                event = skip_event(self._options.name, entry.message, "ignored")
+                self._unreported[entry.seq] = event
                 return Sent()
             case "pause":
                 return Unavailable(error.reason)

@@ -65,6 +65,7 @@ class StaleTicks:
         self._store = cast("TaskStore", parts.options.store)
         self._database = parts.database
         self._stats = parts.running.stats
+        self._skips = parts.skips
         self._emit = parts.observers.emit
         self._ahead = ahead
         self._tasks: dict[str, _Task] = {}
@@ -89,6 +90,7 @@ class StaleTicks:
             return False
         if await self._database.run(self._mark(row)):
             self._stats.note(message, f"{rules.name} skipped this tick, and did not run")
+            self._skips.add_intended(message, "stale")
         return True
 
     async def _audit_if_stale(

@@ -669,3 +669,5 @@ class InboxWorker(RouteWorker):
             self._outcomes.report_dead(row, outcome)
         elif isinstance(outcome, Retry):
             self.report_failure(row.entry, outcome)
+        else:
+            self._identities.report_dropped(row.entry)

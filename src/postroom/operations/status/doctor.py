@@ -31,7 +31,7 @@ from postroom.operations.groups import introduce, is_own_group, published_topic
 from postroom.operations.history import PruneCutoff, prune_cutoffs
 from postroom.operations.passive import can_browse, ping
 from postroom.operations.sources import Database, Sources
-from postroom.operations.status import advice
+from postroom.operations.status import advice, skips
 from postroom.operations.status.health import unconsumed_queues
 from postroom.operations.status.reader import StatusReader
 from postroom.route import DEFAULT_BROKER
@@ -258,7 +258,7 @@ class Checker:
             for notice in status.warnings:
                 if notice.code == "server_changed":
                     self._add(Finding(about="store", problem=notice.message, severity="warning"))
-                elif notice.code == advice.CODE:
+                elif notice.code in (advice.CODE, skips.CODE):
                     self._add(Finding(about="status", problem=notice.message, severity="note"))
             if not self._sources.main.down:  # its consumers would be paused
                 self._findings += unconsumed_queues(status, self._postroom.name)

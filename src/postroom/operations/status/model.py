@@ -6,8 +6,9 @@ from datetime import datetime, timedelta
 from typing import Literal
 
 from postroom._internal.external import ReplicationStatus
+from postroom._internal.skip_advice import total_skips
 from postroom.abilities.tasks import ScheduleRecord
-from postroom.abilities.workers import Worker
+from postroom.abilities.workers import SkipCount, Worker
 from postroom.broker import Gap, QueueStatus
 from postroom.message import State
 from postroom.operations.notices import Notice, with_outbox_option
@@ -82,6 +83,11 @@ class ConsumerStatus:
     def attempts(self) -> Sequence[RunningMessage]:
         """What its live processes have been running for a few seconds or more, oldest first."""
         return running_messages(self.workers)
+
+    @property
+    def skipped(self) -> Sequence[SkipCount]:
+        """Its deliveries that ended without an effect, by reason and type."""
+        return total_skips(self.workers)
 
     @property
     def unlisted_since(self) -> datetime | None:

@@ -68,6 +68,7 @@ from postroom.operations.status.problems import ProblemCode, StatusFinding, with
 from postroom.operations.status.queue_ages import QueueAges
 from postroom.operations.status.readings import SharedReading
 from postroom.operations.status.schedules import read_runs, read_schedules
+from postroom.operations.status.skips import skip_notices
 from postroom.outboxes.discovery import reason_of
 from postroom.outboxes.member import Member, unnamed_member
 from postroom.settings import HealthOptions
@@ -243,6 +244,7 @@ class StatusReader:
             *health.worker_notices(status, sources.consumers),
             *gap_notices(status, sources),
             *backlog_advice(status, sources),
+            *skip_notices(status),
             *health.unjudged_notices(status, sources.postroom.name),
         )
         problems = tuple(map(Finding.sentence, findings))
@@ -324,7 +326,8 @@ class StatusReader:
         pauses = await abilities.pauses()
         paused = filter(None, map(consumer_of, pauses))
         workers = await abilities.workers()
-        working = (worker.consumer for worker in workers if worker.is_alive)
+        # One that has ignored all its messages may have no inbox row.
+        working = (worker.consumer for worker in workers if worker.is_alive or worker.skipped)
         known = {*known_consumers(stats), *sources.homes, *paused, *working}
         stalls = await read_stalls(store, known)
         names = [name for name in sorted(stalls) if sources.homes.get(name, database) is database]

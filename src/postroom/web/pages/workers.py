@@ -2,6 +2,7 @@
 
 from starlette.responses import Response
 
+from postroom._internal.skip_advice import total_skips
 from postroom.errors import InvalidOperation
 from postroom.operations.changes.cancel import find_attempts
 from postroom.operations.handlers import handler_summaries
@@ -17,8 +18,14 @@ async def workers(context: Context) -> Response:
     await sources.check_migrations()
     records = await read_workers(sources)
     processes = [worker for _, worker in records]
+    skipped = [
+        (consumer, total)
+        for consumer in sorted({worker.consumer for worker in processes})
+        for total in total_skips(worker for worker in processes if worker.consumer == consumer)
+    ]
     return context.render(
         "workers.html",
+        skipped=skipped,
         attempts=running_messages(processes),
         handlers=await handler_summaries(sources, records),
         workers=sorted(processes, key=lambda worker: (not worker.is_alive, worker.consumer)),
