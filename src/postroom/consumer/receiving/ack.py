@@ -15,8 +15,8 @@ class SubscriptionState:
     """Signals that the current subscription must pause or end, and why; the first reason wins."""
 
     def __init__(self) -> None:
-        self.progressed = False
-        """Whether the broker has received the result of any delivery since the last pause."""
+        self.progressed = True
+        """False from a pause until the broker has received the result of a delivery."""
         self.reset()
 
     def reset(self) -> None:

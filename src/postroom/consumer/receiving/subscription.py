@@ -335,7 +335,7 @@ class Subscription:
 
     def _note_progress(self) -> None:
         """Start the backoff anew if a delivery has ended since the last pause."""
-        if self._state.progressed or not self._failures:
+        if self._state.progressed:
             self._state.progressed = False
             self._failures = 0
             self._held.note_first_failure()
