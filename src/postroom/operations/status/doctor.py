@@ -32,6 +32,7 @@ from postroom.operations.history import PruneCutoff, prune_cutoffs
 from postroom.operations.passive import can_browse, ping
 from postroom.operations.sources import Database, Sources
 from postroom.operations.status import advice, skips
+from postroom.operations.status.gaps import POSSIBLE_GAP
 from postroom.operations.status.health import unconsumed_queues
 from postroom.operations.status.reader import StatusReader
 from postroom.route import DEFAULT_BROKER
@@ -256,7 +257,9 @@ class Checker:
             self._health = [health for health in status.findings if health.severity == "problem"]
             self._findings += [health for health in status.findings if health.severity != "problem"]
             for notice in status.warnings:
-                if notice.code == "server_changed":
+                if notice.code == POSSIBLE_GAP:
+                    self._add(Finding(about="status", problem=notice.message, severity="warning"))
+                elif notice.code == "server_changed":
                     self._add(Finding(about="store", problem=notice.message, severity="warning"))
                 elif notice.code in (advice.CODE, skips.CODE):
                     self._add(Finding(about="status", problem=notice.message, severity="note"))
@@ -329,6 +332,7 @@ class Checker:
         yield await broker_checks.broker_retention(
             name, broker, topics, settings.retention, self._pruned_before(consumers)
         )
+        yield await broker_checks.unlimited_retention(name, broker, topics, settings.retention)
         yield await broker_checks.compacted(name, broker, topics)
         note, readable = None, not self._passive or can_browse(broker)
         old_letters = broker_checks.old_letters(broker, settings.retention, self._pruned_before())

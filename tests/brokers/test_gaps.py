@@ -1,0 +1,430 @@
+"""A broker deletes messages before a group has read them."""
+
+import asyncio
+import logging
+from contextlib import asynccontextmanager
+from datetime import timedelta
+
+import pytest
+import redis
+from confluent_kafka import Producer, TopicPartition
+from confluent_kafka.admin import AdminClient
+
+from postroom import Consumer, Message, Postroom, Source, ids
+from postroom.brokers.nats import NatsBroker
+from postroom.errors import StoreUnavailable
+from postroom.operations import Operations
+from postroom.retry import Backoff, RetryPolicy
+from postroom.settings import Settings
+from postroom.stores.memory import MemoryStore
+from tests.brokers.kafka.fixtures import committed, make_topic
+from tests.support.waiting import until
+
+SOON = Backoff(initial=timedelta(milliseconds=20), maximum=timedelta(milliseconds=50))
+
+
+class Shop:
+    """A consumer `billing` of one topic; a subclass knows how its broker deletes messages."""
+
+    def __init__(self, broker, topic):
+        self.broker, self.topic = broker, topic
+        self.store = MemoryStore()
+        self.app = Postroom(Settings(store="memory:"), store=self.store, broker=broker)
+        self.handled = []
+        self.sent = 0
+        self.declare()
+
+    def declare(self, **options):
+        store = self.store
+        self.consumer = Consumer("billing", begin=store.begin, store=store, probe=SOON, **options)
+        self.consumer.on(self.topic)(self.handle)
+
+    def handle(self, message, _context):
+        if message.key == "failing":
+            raise ValueError("it fails")
+        self.handled.append(message.id)
+
+    async def send(self, count, *, topic=None, key=None):
+        numbers = [str(number) for number in range(self.sent, self.sent + count)]
+        self.sent += count
+        name = topic or self.topic
+        messages = [
+            Message(id=number, type=name, topic=name, key=key, payload=b"{}") for number in numbers
+        ]
+        assert not any(await self.broker.publish(messages, timeout=timedelta(seconds=20)))
+        return numbers
+
+    @asynccontextmanager
+    async def running(self):
+        stop = asyncio.Event()
+        task = asyncio.create_task(self.app.run_consumer(self.consumer, stop))
+        try:
+            yield
+        finally:
+            stop.set()
+            await task
+
+    async def pass_one(self):
+        """Send a message to the running consumer, and wait for its effect."""
+        (message_id,) = await self.send(1)
+        await until(lambda: message_id in self.handled)
+
+    async def consume_one(self):
+        async with self.running():
+            await self.pass_one()
+
+    async def losses(self, *, named=True):
+        status = await Operations(self.app).status(*([self.consumer] if named else []))
+        return [finding.problem for finding in status.findings if "deleted" in finding.problem]
+
+    def loss_of(self, count):
+        return [f"the broker deleted {count} unread messages of {self.topic}"]
+
+    async def recorded(self):
+        return [
+            record.count for record in await self.store.audit(limit=9) if record.action == "gap"
+        ]
+
+    async def doctor_warnings(self):
+        report = await Operations(self.app).checks(self.consumer)
+        assert not report.findings
+        return [warning.problem for warning in report.warnings]
+
+
+class KafkaShop(Shop):
+    async def delete_all(self):
+        admin = AdminClient({"bootstrap.servers": self.log.servers})
+        for future in admin.delete_records([TopicPartition(self.topic, 0, -1)]).values():
+            await asyncio.to_thread(future.result, 20)
+
+    def committed(self):
+        return asyncio.to_thread(
+            committed, self.log.servers, f"{self.log.prefix}billing", self.topic
+        )
+
+
+class NatsShop(Shop):
+    async def delete_all(self):
+        async with self.jetstream.jetstream() as context:
+            await context.purge_stream(self.jetstream.stream)
+
+    async def limit(self, messages):
+        async with self.jetstream.jetstream() as context:
+            config = (await context.stream_info(self.jetstream.stream)).config
+            await context.update_stream(config, max_msgs=messages, discard="old")
+
+
+class RedisShop(Shop):
+    async def delete_all(self):
+        with redis.Redis.from_url(self.url) as client:
+            for key in client.scan_iter(f"{self.prefix}*", _type="stream"):
+                client.xtrim(key, 0, approximate=False)
+
+
+@asynccontextmanager
+async def opened(shop):
+    async with shop.app:
+        await shop.broker.apply_topology({"billing": [shop.topic]})
+        yield shop
+
+
+@pytest.fixture
+async def kafka(log, kafka_client):
+    shop = KafkaShop(kafka_client(), make_topic(log.servers, f"{log.prefix}orders"))
+    shop.log = log
+    async with shop.app:
+        yield shop
+
+
+@pytest.fixture(params=[None, 2], ids=["plain", "partitions"])
+def partitions(request):
+    return request.param
+
+
+@pytest.fixture
+async def nats(jetstream, partitions):
+    broker = NatsBroker(jetstream.url, stream=jetstream.stream, partitions=partitions)
+    shop = NatsShop(broker, jetstream.topic)
+    shop.jetstream = jetstream
+    async with opened(shop):
+        yield shop
+
+
+@pytest.fixture
+async def streams(redis_url, client, prefix, partitions):
+    shop = RedisShop(client(redis_url, partitions=partitions), "orders")
+    shop.url, shop.prefix = redis_url, prefix
+    async with opened(shop):
+        yield shop
+
+
+async def check_gap_outlives_restarts(shop):
+    await shop.consume_one()
+    await shop.delete_all()
+    assert await shop.losses() == [], "that message was handled"
+
+    await shop.send(10)
+    await shop.delete_all()
+    assert await shop.losses() == await shop.losses(named=False) == shop.loss_of(10)
+    assert await shop.recorded() == [], "inspection writes nothing"
+
+    async with shop.running():
+        await shop.pass_one()
+        await until(shop.recorded)
+    await shop.consume_one()
+    assert await shop.losses() == await shop.losses(named=False) == shop.loss_of(10)
+
+
+@pytest.mark.soak_cases("store-first", "broker")
+@pytest.mark.parametrize("mode", ["direct", "store-first", "broker"])
+async def test_kafka_gap_outlives_restarts(kafka, mode):
+    kafka.declare(mode=mode)
+    await check_gap_outlives_restarts(kafka)
+
+
+async def test_nats_gap_outlives_restarts(nats):
+    await check_gap_outlives_restarts(nats)
+
+
+async def test_redis_gap_outlives_restarts(streams):
+    await check_gap_outlives_restarts(streams)
+
+
+@pytest.mark.soak
+async def test_kafka_commits_past_a_gap_only_after_it_is_recorded(kafka, monkeypatch):
+    await kafka.consume_one()
+    await kafka.send(10)
+    await kafka.delete_all()
+
+    async def fail(*_, **__):
+        raise StoreUnavailable("the database is down")
+
+    with monkeypatch.context() as patch:
+        patch.setattr(kafka.store, "record", fail)
+        await kafka.consume_one()
+    assert await kafka.committed() == 1
+
+    await kafka.consume_one()
+    assert (await kafka.recorded(), await kafka.committed()) == ([10], 13)
+
+
+@pytest.mark.soak
+async def test_kafka_shows_the_gap_of_a_group_that_has_received_nothing(kafka):
+    async with kafka.running():
+        await until(lambda: _is(kafka.committed(), 0), within=10)
+    await kafka.send(10)
+    await kafka.delete_all()
+
+    assert await kafka.losses() == kafka.loss_of(10)
+
+
+async def _is(pending, expected):
+    return await pending == expected
+
+
+@pytest.mark.soak
+@pytest.mark.parametrize("start", ["earliest", "latest"])
+async def test_kafka_history_before_a_new_group_is_no_gap(kafka, start):
+    kafka.declare(source=Source(start=start))
+    await kafka.send(10)
+    await kafka.delete_all()
+    await kafka.send(3)
+    assert await kafka.losses() == []
+
+    async with kafka.running():
+        await until(lambda: _is(kafka.committed(), 13))
+
+    assert await kafka.losses() == []
+
+
+@pytest.mark.soak
+async def test_kafka_transaction_markers_are_no_gap(kafka):
+    kafka.declare(source=Source(topics=[kafka.topic]), ids=ids.native)
+    producer = Producer({"bootstrap.servers": kafka.log.servers, "transactional.id": kafka.topic})
+    producer.init_transactions(30)
+    for end in ("commit", "abort", "commit", "abort"):
+        producer.begin_transaction()
+        producer.produce(kafka.topic, b"{}")
+        producer.flush(30)
+        getattr(producer, f"{end}_transaction")(30)
+    async with kafka.running():
+        await until(lambda: _is(kafka.committed(), 8), within=20)
+
+    await kafka.delete_all()
+    assert await kafka.losses() == []
+    await kafka.consume_one()
+    assert (len(kafka.handled), await kafka.losses()) == (3, [])
+
+
+@pytest.mark.soak
+async def test_kafka_gap_of_a_running_consumer_that_has_stopped_fetching(kafka):
+    await kafka.send(5000)
+    gaps = asyncio.Queue()
+    kafka.broker.report_gaps("billing", gaps.put)
+    received = 0
+    async with kafka.broker.subscribe([kafka.topic], group="billing", prefetch=1) as deliveries:
+        delivery = await anext(deliveries)
+        await until(lambda: delivery.partition.paused)
+        await kafka.delete_all()
+        (last,) = await kafka.send(1)
+        while delivery.message.id != last:
+            received += 1
+            await delivery.ack()
+            delivery = await anext(deliveries)
+        gap = await gaps.get()
+
+    assert (gap.start, gap.end) == (received, 5000)
+
+
+async def test_kafka_warns_when_a_failing_key_stops_its_partition(kafka, caplog):
+    hour = timedelta(hours=1)
+    kafka.declare(mode="broker", retry=RetryPolicy(backoff=Backoff(initial=hour, maximum=hour)))
+    await kafka.send(1200, key="failing")
+
+    def warnings():
+        records = (record for record in caplog.records if record.levelno == logging.WARNING)
+        texts = (record.getMessage() for record in records)
+        return [text for text in texts if "stopped for all keys" in text]
+
+    async with kafka.running():
+        (warning,) = await until(warnings, within=20)
+
+    assert f"partition 0 of {kafka.topic}" in warning
+    assert 'mode="direct"' in warning
+
+
+async def check_failing_key_stops_no_other(shop):
+    hour = timedelta(hours=1)
+    shop.declare(mode="broker", retry=RetryPolicy(backoff=Backoff(initial=hour, maximum=hour)))
+    await shop.send(1200, key="failing")
+    others = [(await shop.send(1, key=str(key)))[0] for key in range(10)]
+
+    async with shop.running():
+        await until(lambda: len(shop.handled) == 10, within=30)
+
+    assert sorted(shop.handled) == others
+
+
+@pytest.mark.soak
+@pytest.mark.parametrize("partitions", [2])
+async def test_nats_failing_key_stops_no_other(nats):
+    await check_failing_key_stops_no_other(nats)
+
+
+@pytest.mark.soak
+@pytest.mark.parametrize("partitions", [2])
+async def test_redis_failing_key_stops_no_other(streams):
+    await check_failing_key_stops_no_other(streams)
+
+
+async def test_nats_limit_before_the_first_start_is_a_gap(nats):
+    await nats.limit(5)
+    await nats.send(15)
+
+    assert await nats.losses() == nats.loss_of(10)
+
+
+async def test_nats_counts_the_messages_that_a_consumer_returned(nats):
+    nats.broker.report_gaps("billing", asyncio.Queue().put)
+    await nats.send(3, key="one")
+    async with nats.broker.subscribe([nats.topic], group="billing", prefetch=9) as deliveries:
+        for _ in range(3):
+            await anext(deliveries)
+    await nats.send(2)
+
+    await nats.delete_all()
+
+    assert await nats.losses() == nats.loss_of(5)
+
+
+async def test_nats_deletions_of_other_subjects_are_no_certain_loss(nats):
+    other = f"{nats.topic}-other"
+    await nats.broker.apply_topology({"mail": [other]})
+    await nats.consume_one()
+    await nats.send(10, topic=other)
+
+    await nats.delete_all()
+
+    status = await Operations(nats.app).status(nats.consumer)
+    (warning,) = [notice.message for notice in status.warnings if notice.code == "possible_gap"]
+    assert warning.startswith("group billing: the broker deleted 10 messages beyond its position")
+    assert await nats.losses() == []
+
+
+async def test_nats_knows_the_pending_messages_of_a_filter(nats):
+    other = f"{nats.topic}-other"
+    await nats.broker.apply_topology({"mail": [other]})
+    nats.broker.report_gaps("billing", asyncio.Queue().put)
+    await nats.send(7, topic=other)
+    await nats.send(10, key="one")
+    async with nats.broker.subscribe([nats.topic], group="billing", prefetch=1) as deliveries:
+        await anext(deliveries)
+
+    await nats.limit(1)
+    await nats.send(1, topic=other)
+
+    assert await nats.losses() == nats.loss_of(10)
+
+
+async def test_redis_trim_before_the_first_start_is_a_gap(streams):
+    await streams.send(10)
+    await streams.delete_all()
+
+    assert await streams.losses() == streams.loss_of(10)
+
+
+@pytest.mark.parametrize("partitions", [None])
+async def test_redis_gap_in_a_named_stream_and_a_reset(streams):
+    stream = f"{streams.prefix}-theirs"
+    streams.declare(source=Source(stream=stream, start="latest"))
+    streams.topic = stream
+    with redis.Redis.from_url(streams.url) as client:
+        for _ in range(4):
+            client.xadd(stream, {"payload": "{}"})
+        streams.consumer.introduce_to(streams.broker)
+        await streams.broker.apply_topology({"billing": []})
+        client.xtrim(stream, 0, approximate=False)
+        assert await streams.losses() == [], "those are from before its start"
+
+        for _ in range(5):
+            client.xadd(stream, {"payload": "{}"}, maxlen=2, approximate=False)
+        assert await streams.losses() == streams.loss_of(3)
+
+        client.xgroup_setid(stream, "billing", "$")
+        assert await streams.losses() == []
+
+
+@pytest.mark.soak
+@pytest.mark.parametrize("partitions", [None])
+async def test_redis_burst_that_is_trimmed_while_the_consumer_waits(streams):
+    async with streams.running():
+        await streams.pass_one()
+        with redis.Redis.from_url(streams.url) as client, client.pipeline() as transaction:
+            for number in range(12):
+                fields = {"id": f"burst-{number}", "type": "orders", "payload": "{}"}
+                transaction.xadd(f"{streams.prefix}:orders", fields, maxlen=2, approximate=False)
+            transaction.execute()
+        await until(streams.recorded)
+
+    assert await streams.losses() == streams.loss_of(10)
+
+
+async def test_doctor_warns_of_a_kafka_topic_that_is_kept_forever(log, kafka_client):
+    topic = make_topic(log.servers, f"{log.prefix}orders", config={"retention.ms": "-1"})
+    shop = Shop(kafka_client(), topic)
+    async with shop.app:
+        assert [text for text in await shop.doctor_warnings() if f"age limit for {topic}" in text]
+
+
+@pytest.mark.parametrize("partitions", [None])
+async def test_doctor_warns_of_a_nats_stream_without_max_age(nats):
+    assert [text for text in await nats.doctor_warnings() if "no age limit" in text]
+
+
+@pytest.mark.parametrize("partitions", [None])
+async def test_doctor_warns_of_a_redis_stream_until_it_is_trimmed(streams):
+    await streams.consume_one()
+    assert [text for text in await streams.doctor_warnings() if "no age limit" in text]
+
+    await streams.delete_all()
+    assert await streams.doctor_warnings() == []
