@@ -531,6 +531,8 @@ class RabbitmqBroker:
     ) -> AsyncIterator[AsyncIterator[Delivery]]:
         connection = await self._connect()
         await self.prepare_group(topics, group=group)
+        if (stream := await self._inspector.stream_problem(group)) is not None:
+            raise _mismatch(stream)
         kind = ForeignSubscription if self._names.has_foreign_queue(group) else Subscription
         subscription = (
             kind(self._names, group, self._copy, self._prefetch_record(group, 0))

@@ -1,6 +1,7 @@
 """Manage the publishing and consuming connections, and declare and inspect topology."""
 
 import asyncio
+import re
 from collections import deque
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
@@ -15,6 +16,7 @@ from postroom.brokers.client import Reconnecting, respond_within
 from postroom.brokers.rabbitmq import frames
 from postroom.brokers.rabbitmq.channel import Channel, ChannelLost, Closed
 from postroom.brokers.rabbitmq.connection import Connection, open_connection
+from postroom.brokers.rabbitmq.nacks import Nacks
 from postroom.brokers.rabbitmq.publisher import FIX_ROUTE, MAX_CACHED_TOPICS, Publisher, Target
 from postroom.brokers.rabbitmq.topology import (
     DELIVERY_LIMIT,
@@ -25,11 +27,13 @@ from postroom.brokers.rabbitmq.topology import (
 )
 from postroom.brokers.rabbitmq.url import AmqpUrl
 from postroom.brokers.tls import Tls
+from postroom.diagnostics import Problem
 from postroom.errors import BrokerUnavailable, RefusedForNow, SettingsError, TopologyMissing
 
 MISSING, REFUSED, DIFFERENT = 404, 403, 406
 ASK_OWNER = "have its owner create it, or correct the consumer's Source or the URL's virtual host"
 MAX_PREFETCH = 65_535
+_QUEUE_TYPE = re.compile(r"rabbit_(classic|quorum)_queue$")
 _FAILOVER_SECONDS = 30.0
 """How long after a lost connection or a timeout a quorum queue may still lack a leader."""
 
@@ -105,7 +109,7 @@ class PublishingClient(Client):
         self._window = window
         self._opening = asyncio.Lock()
         self._confirms: dict[tuple[bool, Destination | None], Publisher] = {}
-        self._failover_until = 0.0
+        self._nacks = Nacks(options.url.nodes)
 
     async def unblocked(self) -> Connection:
         """Return the connection. Raises BrokerUnavailable, also if it is blocked."""
@@ -127,11 +131,11 @@ class PublishingClient(Client):
                 if not copies and destination is None:
                     await _require_writable(connection, self._exchange)
                 if found is not None and (found.timed_out or found.connection is not connection):
-                    self._failover_until = asyncio.get_running_loop().time() + _FAILOVER_SECONDS
+                    self._nacks.interrupted(timed_out=found.timed_out, seconds=_FAILOVER_SECONDS)
                 found = Publisher(
                     connection,
                     window=self._window,
-                    failover_until=self._failover_until,
+                    nacks=self._nacks,
                     destination=destination,
                 )
                 await found.open()
@@ -308,6 +312,32 @@ async def passive(connection: Connection, *queues: str) -> list[commands.Queue.D
     finally:
         await channel.close()
     return found
+
+
+async def queue_type(connection: Connection, queue: str) -> str | None:
+    """Return `classic`, `quorum` or `stream`; None if RabbitMQ does not tell.
+
+    Only a stream accepts a consumer with an offset. Any other queue names its type in the refusal,
+    so it never has this consumer, and delivers nothing.
+    """
+    request = commands.Basic.Consume(queue=queue, arguments={"x-stream-offset": "next"})
+    try:
+        await call_all(connection, commands.Basic.Qos(prefetch_count=1), request)
+    except ChannelLost as lost:
+        if lost.closed.code not in {MISSING, REFUSED, DIFFERENT}:
+            raise BrokerUnavailable(lost.reason) from lost
+        named = _QUEUE_TYPE.search(lost.closed.reason)
+        return named[1] if named else None
+    return "stream"
+
+
+def stream_problem(queue: str) -> Problem:
+    """Return why a consumer does not read a stream."""
+    return Problem(
+        problem=f"the queue {queue!r} is a stream, and a worker would skip all that was published "
+        "before it subscribed",
+        fix="name a classic or quorum queue, or the stream's exchange in Source(exchanges=...)",
+    )
 
 
 async def require_exchange(connection: Connection, exchange: str) -> None:

@@ -18,7 +18,9 @@ from postroom.brokers.rabbitmq.client import (
     REFUSED,
     call_all,
     exists,
+    queue_type,
     refused_targets,
+    stream_problem,
 )
 from postroom.brokers.rabbitmq.connection import Connection
 from postroom.brokers.rabbitmq.management import ENABLE, Management
@@ -63,6 +65,7 @@ class Inspector:
         self._bindings = bindings
         self.queue_limits: dict[str, QueueLimit] = {}
         """By name: the foreign queues whose settings have been read."""
+        self._not_streams: dict[str, Connection] = {}
 
     async def parts(
         self, groups: Mapping[str, Sequence[str]], other_topics: Collection[str]
@@ -165,9 +168,26 @@ class Inspector:
                 problems += await self._check_patterns(exchange, patterns)
             if exchange not in _KNOWN_TYPES:
                 problems += await self._check_settings("exchange", exchange)
-        if names.has_foreign_queue(group):
+        if (stream := await self.stream_problem(group)) is not None:
+            problems.append(stream)
+        elif names.has_foreign_queue(group):
             problems += await self._check_settings("queue", names.queue(group))
         return problems
+
+    async def stream_problem(self, group: str) -> Problem | None:
+        """Return the problem of a group whose source names a stream."""
+        if not self._names.has_foreign_queue(group):
+            return None
+        queue, connection = self._names.queue(group), await self._connect()
+        # Once for each connection, because RabbitMQ logs the question as an error.
+        if self._not_streams.get(queue) is connection:
+            return None
+        kind = await queue_type(connection, queue)
+        if kind == "stream":
+            return stream_problem(queue)
+        if kind is not None:
+            self._not_streams[queue] = connection
+        return None
 
     async def _check_patterns(self, exchange: str, patterns: str) -> list[Problem]:
         kind = await self._type_of(exchange)
@@ -244,8 +264,6 @@ def _queue_risks(settings: Mapping[str, Any], version: tuple[int, int]) -> Itera
         yield "is transient: a restart of RabbitMQ deletes it with its messages"
     if settings.get("auto_delete"):
         yield "is auto-delete: it is deleted with its messages when its consumer stops"
-    if settings.get("type") == "stream":
-        yield "is a stream: what is published while no worker is subscribed is missed"
     limits = _limits(settings, version)
     for name, risk in _RISKS.items():
         if limits.get(name, -1) != -1:

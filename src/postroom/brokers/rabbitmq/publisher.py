@@ -17,6 +17,7 @@ from postroom.brokers.rabbitmq.channel import Channel, Closed, RawMessage
 from postroom.brokers.rabbitmq.connection import Connection
 from postroom.brokers.rabbitmq.fields import DIRECT_REPLY, ROUTING_KEY
 from postroom.brokers.rabbitmq.mapping import Copy
+from postroom.brokers.rabbitmq.nacks import NACKED, Nacks
 from postroom.errors import (
     BrokerError,
     BrokerUnavailable,
@@ -27,6 +28,8 @@ from postroom.errors import (
 from postroom.message import FIELDS, Message
 
 _PENDING = object()
+_NACK = RefusedForNow(NACKED)
+"""Stands for a negative confirm until `Nacks` has classified it."""
 _NO_FIELDS = BrokerFields()
 _MAX_FRAME = 2**32 - 1
 MAX_CACHED_TOPICS = 10_000
@@ -50,6 +53,11 @@ class Outgoing(NamedTuple):  # built per message, in a third of a dataclass's ti
     body_size: int = 0
     exchange: str = ""
     user_id: str | None = None
+
+    @property
+    def address(self) -> tuple[str, str]:
+        """What decides which queues get it."""
+        return self.exchange, self.routing_key
 
     @property
     def target(self) -> Target:
@@ -80,9 +88,7 @@ class _Batch:
             if positive:
                 self.results[position] = self.returned.get(position) if self.returned else None
             else:
-                self.results[position] = RefusedForNow(
-                    "the broker refused it (negative confirm: its queue is full or has failed)"
-                )
+                self.results[position] = _NACK
 
     def settle_up_to(self, position: int, *, positive: bool) -> None:
         end = min(position + 1, len(self.outgoing))
@@ -144,20 +150,17 @@ class Publisher:
         connection: Connection,
         *,
         window: int,
-        failover_until: float = 0,
+        nacks: Nacks | None = None,
         destination: Destination | None = None,
     ) -> None:
-        """Allow at most `window` unconfirmed messages.
-
-        Until the event loop time `failover_until`, a negative confirm counts as an outage.
-        """
+        """Allow at most `window` unconfirmed messages; `nacks` outlasts the channel."""
         self.connection = connection
         self.timed_out = False
         """Whether a call has timed out."""
         self.permitted: set[Target] = set()
         """The targets that have passed a probe since the channel was opened."""
         self._destination = destination
-        self._failover_until = failover_until
+        self._nacks = nacks or Nacks()
         self._window = window
         self._batches: deque[_Batch] = deque()
         self._published = 0
@@ -218,6 +221,7 @@ class Publisher:
             for batch in batches
             for result, sent in zip(batch.results, batch.outgoing, strict=True)
         ]
+        await self._classify_nacks(outgoing, results, until)
         unsent = self._unsent_error()
         return results + [unsent] * (len(outgoing) - written)
 
@@ -301,7 +305,7 @@ class Publisher:
         self, result: BrokerError | object | None, sent: Outgoing, *, timed_out: bool
     ) -> BrokerError | None:
         if result is None or isinstance(result, BrokerError):
-            return result and self._refusal(result)
+            return result
         if timed_out:
             blocked = self.connection.blocked
             why = f"; it is blocking publishers ({blocked})" if blocked else ""
@@ -316,14 +320,19 @@ class Publisher:
             )
         return OutcomeUnknown(how.reason, error_reply=how.error_reply, timed_out=how.timed_out)
 
-    def _refusal(self, error: BrokerError) -> BrokerError:
-        """Excuse a negative confirm during a failover: a queue without a leader sends it too."""
-        nacked = (
-            isinstance(error, RefusedForNow) and error.count_attempt and not error.no_subscribers
-        )
-        if nacked and self._now() < self._failover_until:
-            return BrokerUnavailable(f"{error.reason}, as while a queue elects a new leader")
-        return error
+    async def _classify_nacks(
+        self, outgoing: Sequence[Outgoing], results: list[BrokerError | None], until: float
+    ) -> None:
+        if None in results:
+            self._nacks.confirmed(
+                sent.address for sent, result in zip(outgoing, results, strict=False) if not result
+            )
+        if _NACK in results:
+            for position, result in enumerate(results):
+                if result is _NACK:
+                    results[position] = await self._nacks.error_of(
+                        outgoing[position].address, until
+                    )
 
     def _unsent_error(self) -> BrokerError:
         if self._ended is not None:

@@ -17,6 +17,8 @@ from postroom.brokers.rabbitmq.client import (
     consume,
     passive,
     queue_missing,
+    queue_type,
+    stream_problem,
 )
 from postroom.brokers.rabbitmq.connection import Connection
 from postroom.brokers.rabbitmq.topology import Names
@@ -50,8 +52,15 @@ async def sample(connection: Connection, names: Names, group: str, limit: int) -
     contents: list[RawMessage] = []
     for queue, status in zip(queues, counts, strict=False):
         count = min(limit - len(contents), status.message_count or 0, MAX_PREFETCH)
+        if count == 0 and not names.has_foreign_queue(group):
+            continue
+        kind = await queue_type(connection, queue)
+        if kind == "stream":
+            problem = stream_problem(queue)
+            raise BrokerUnavailable(f"{problem.problem}; {problem.fix}")
         if count > 0:
-            consumed = await _consume(connection, queue, count)
+            # A classic queue may be auto-delete, and would be deleted when this consumer leaves.
+            consumed = await _consume(connection, queue, count) if kind == "quorum" else []
             contents += consumed or await _get(connection, queue, count)
     return [_sample_of(content, names.queues(group)) for content in contents]
 
