@@ -428,3 +428,16 @@ async def test_doctor_warns_of_a_redis_stream_until_it_is_trimmed(streams):
 
     await streams.delete_all()
     assert await streams.doctor_warnings() == []
+
+
+@pytest.mark.soak
+@pytest.mark.parametrize("partitions", [None])
+async def test_redis_entries_of_a_worker_that_has_left_are_no_gap(streams):
+    async with streams.running():
+        for _ in range(10):
+            async with streams.running():
+                for _ in range(3):
+                    await streams.send(30)
+                    await until(lambda: len(set(streams.handled)) == streams.sent)
+                    await streams.delete_all()
+                    assert await streams.losses() == []

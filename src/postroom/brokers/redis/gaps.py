@@ -29,7 +29,7 @@ class StreamGap:
         self, client: Client, names: Names, group: str, topic: str, consumer: str = ""
     ) -> None:
         self._client = client
-        self._keys = [names.stream(topic), names.gap(group, topic)]
+        self._keys = [names.stream(topic), names.gap(group, topic), names.left(group, topic)]
         self._group = group
         self._redis_group = names.group(group)
         self._topic = topic
@@ -65,6 +65,10 @@ class StreamGap:
         if (gap := self._gap()) is not None:
             await record(gap)
             await self._client.script(scripts.GAP, self._keys, self._redis_group, "forget", note)
+
+    async def leave(self) -> None:
+        """Tell the other consumers that one may have read entries, although it is not listed."""
+        await self._client.script(scripts.GAP, self._keys, self._redis_group, "leave")
 
     async def _check(self, *arguments: str | int) -> None:
         reply = await self._client.script(scripts.GAP, self._keys, self._redis_group, *arguments)

@@ -100,6 +100,8 @@ class Subscription(BufferedSubscription["RedisDelivery"]):
         await self._reader.close()
         try:
             for topic in self._topics:
+                if self.consumer.partition is None:  # a partition has only one reader
+                    await self.consumer.gap(topic).leave()
                 await self.consumer.requeue(topic)
             if self._active:
                 await self.consumer.lease_active(end=True)

@@ -68,6 +68,10 @@ class Names:
         """Return the key that notes a group's trimmed entries until its consumer records them."""
         return f"{self._base}.gap:{_escaped(group)}:{topic}".encode()
 
+    def left(self, group: str, topic: str) -> bytes:
+        """Return the key that exists for two seconds after one of a group's consumers has left."""
+        return f"{self._base}.left:{_escaped(group)}:{topic}".encode()
+
     def active(self, group: str) -> bytes:
         """Return the key that names a group's single active consumer."""
         part = "" if self.partition is None else f".{self.partition}of{self.partitions}"

@@ -1,13 +1,17 @@
--- KEYS: the stream, the note of its gap. ARGV: group, and 'read', 'note', 'start' or 'forget'.
+-- KEYS: the stream, the note of its gap, a key that exists briefly after a consumer has left.
+-- ARGV: group, and 'read', 'note', 'start', 'forget' or 'leave'.
 -- A note is "ID START COUNT": after the entry ID, which was number START, COUNT entries were lost.
 -- 'forget' deletes the note in ARGV[3]; 'start' only gives a new group its number of read entries.
 -- Returns the note or '', that number or -1 if it cannot be trusted, and the time. After a trusted
 -- result, 'note' takes its number and time, a consumer, and how many entries that has read since.
 local stream, name, action = KEYS[1], ARGV[1], ARGV[2]
+local LONGEST_READ = 2000 -- milliseconds
+if action == 'leave' then return redis.call('SET', KEYS[3], '', 'PX', LONGEST_READ) end
 local note = redis.call('GET', KEYS[2]) or ''
 if action == 'forget' then return note == ARGV[3] and redis.call('DEL', KEYS[2]) or 0 end
-local earlier, checked_at, me, received = tonumber(ARGV[3]), tonumber(ARGV[4]), ARGV[5], ARGV[6]
-local now, LONGEST_READ = milliseconds(), 2000
+local earlier, checked_at = tonumber(ARGV[3]), tonumber(ARGV[4])
+local me, received = ARGV[5], tonumber(ARGV[6])
+local now = milliseconds()
 
 local function is_before(first, second)
   local first_time, first_number = string.match(first, '(%d+)-(%d+)')
@@ -20,6 +24,8 @@ end
 
 -- A peer that has been waiting for entries may have read some, or have noted the same gap.
 local function has_read_alone()
+  local may_have_left = redis.call('GET', KEYS[3]) or now - checked_at > LONGEST_READ
+  if received == 0 or may_have_left then return false end
   for _, consumer in ipairs(consumers(stream, name)) do
     local is_peer = consumer.name ~= me and consumer.name ~= REQUEUED and consumer.name ~= DELAYED
     local counts_waiting = consumer.inactive ~= nil -- in `idle`, since Redis 7.2
