@@ -1,17 +1,21 @@
 """A handler commits by itself and then fails: a copy of its message does not run again."""
 
+import asyncio
 from contextlib import asynccontextmanager
 from dataclasses import replace
+from datetime import timedelta
 
 import pytest
 
 from postroom import Desk, Query, State, events
+from postroom.brokers.memory import MemoryBroker
 from postroom.connections import run
 from postroom.statement import Statement
 from tests.consumer.conftest import OrderPlaced, _message, billing_on, numbers
 from tests.consumer.mysql import mysql_billing
 from tests.consumer.postgresql import SERVERS, postgresql_billing
 from tests.support.servers import mysql_servers, needed
+from tests.support.waiting import until
 
 
 @pytest.fixture(
@@ -43,7 +47,7 @@ def commit_and_fail(order, context):
     ("mode", "batch", "key"),
     [
         ("direct", 1, "ann"),
-        ("direct", 10, None),
+        pytest.param("direct", 10, None, marks=pytest.mark.soak),
         pytest.param("direct", 1, None, marks=pytest.mark.soak),
         pytest.param("store-first", 1, "ann", marks=pytest.mark.soak),
     ],
@@ -73,3 +77,29 @@ async def test_copies_have_no_effect_in_any_worker_and_a_replay_runs(billing, mo
         until=lambda: billing.done(7)() and billing.count(events.Committed) == 2,
     )
     assert numbers(billing.effects(), "ann") == [1, 1]
+
+
+async def test_a_worker_that_was_already_running_skips_a_copy(simple):
+    simple.invoke = commit_and_fail
+    failing = _message(OrderPlaced("ann", 1))
+    peers_broker = MemoryBroker()
+    peer = simple.consumer(mode="direct", batch=10, lease=3)
+
+    async def deliver_to_peer(*messages):
+        expected = simple.count(events.Acknowledged) + len(messages)
+        await peers_broker.publish(messages, timeout=timedelta(seconds=5))
+        await until(simple.done(expected))
+
+    stop = asyncio.Event()
+    running = asyncio.create_task(peer.run(peers_broker, stop))
+    try:
+        await deliver_to_peer(_message(OrderPlaced("bob", 1)))
+        await simple.publish(failing)
+        await simple.consume(simple.consumer(mode="direct"), until=simple.done(2))
+        await asyncio.sleep(0.2)  # the age up to which the peer trusts what it has read
+        await deliver_to_peer(_message(OrderPlaced("eve", 1)), failing)
+    finally:
+        stop.set()
+        await running
+
+    assert numbers(simple.effects(), "ann") == [1]

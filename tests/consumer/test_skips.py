@@ -127,9 +127,9 @@ def warnings(billing):
         {"mode": "direct"},
         {"mode": "direct", "batch": 10},
         {"mode": "store-first"},
-        {"mode": "store-first", "batch": 10},
+        pytest.param({"mode": "store-first", "batch": 10}, marks=pytest.mark.soak),
         {"mode": "broker"},
-        {"mode": "broker", "batch": 10},
+        pytest.param({"mode": "broker", "batch": 10}, marks=pytest.mark.soak),
         {"transaction": False},
     ],
     ids=str,
@@ -262,6 +262,7 @@ async def test_one_of_two_workers_ignores_all_that_it_gets(simple, ignored, note
     ] * notes
 
 
+@pytest.mark.soak_except("ids", "key_from")
 @pytest.mark.parametrize("option", ["ids", "type_from", "key_from", "version_from"])
 async def test_a_rule_that_never_finds_its_field_gets_a_note_and_fails_rehearse(simple, option):
     right = ids.body("kind" if option == "type_from" else "number")

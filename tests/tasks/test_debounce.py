@@ -115,6 +115,11 @@ async def test_one_run_covers_the_calls_that_were_queued_when_it_started(wiki):
         await wiki.finish()
 
     assert wiki.seen == [1, 4]
+    async with wiki.app:
+        (worker,) = await wiki.app.store.workers()
+    assert [(each.reason, each.count, each.streak) for each in worker.skipped] == [
+        ("duplicate", 2, 0)
+    ]
 
 
 @on_sqlite

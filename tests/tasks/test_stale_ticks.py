@@ -115,6 +115,10 @@ async def test_stored_ticks_are_judged_when_they_start_but_a_replay_runs(store_u
         assert reports.hours == [tick.hour for tick in ticks[20 - runs :]]
         skips = await reports.skips()
         assert (sum(skips), len(skips) < 5) == (20 - runs, True)
+        status = await reports.operations.status()
+        counts = [(each.reason, each.count) for each in status.consumers[0].skipped]
+        assert counts == [("stale", 20 - runs)]
+        assert "skip_advice" not in [notice.code for notice in status.warnings]
 
         # The first tick is reprocessed and dies, and is then replayed.
         (first,) = await app.store.find(Query(), limit=1)
