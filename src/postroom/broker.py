@@ -161,6 +161,31 @@ class Assigned(Protocol):
         ...
 
 
+class Counted(Protocol):
+    """A delivery from a queue that may have a delivery limit (optional).
+
+    A waiting consumer returns such a message to the broker at most once.
+    """
+
+    @property
+    def delivery_count(self) -> int | None:
+        """1 at first, plus 1 each time that the broker got it back; None if there is no limit."""
+        ...
+
+    @property
+    def delivery_limit(self) -> int | None:
+        """The count of the last delivery that the broker makes; None if it is unknown."""
+        ...
+
+
+class Resizable(Protocol):
+    """A subscription's iterator whose prefetch can change without requeuing (optional)."""
+
+    async def resize(self, prefetch: int) -> bool:
+        """Return False if this change needs a new subscription."""
+        ...
+
+
 class Subscriber(Protocol):
     """The part of a broker that consumers use."""
 

@@ -438,8 +438,8 @@ class Health:
             case events.ConsumerPaused(consumer=name, error=error, stored=True):
                 part = self._part(f"consumer {name}")
                 part.problems["inbox"] = f"cannot process its stored messages: {error}"
-            case events.ConsumerResumed(consumer=name, stored=True):
-                self._part(f"consumer {name}").problems.pop("inbox", None)
+            case events.ConsumerResumed(consumer=name, stored=stored):
+                self._part(f"consumer {name}").problems.pop("inbox" if stored else "broker", None)
             case events.ConsumerPaused(consumer=name, error=error):
                 part = self._part(f"consumer {name}")
                 part.problems["broker"] = f"is paused: {error}"

@@ -12,6 +12,7 @@ their tags or of their creation, so the tags ascend.
 import asyncio
 import logging
 import random
+from bisect import bisect_left
 
 from pamqp import commands
 
@@ -62,10 +63,9 @@ class ForeignSubscription(Subscription):
     """The time that a standby needs to take over after this subscription has ended."""
     _has_warned = False
     _is_exclusive = False
-    _replacements = 0
     _consumer_window = 0
-    _last_earlier_tag = 0
-    """The last delivery to a consumer that has been replaced."""
+    _last_tags: tuple[int, ...] = ()
+    """The last delivery tag of each consumer that has been replaced."""
 
     async def start(self, connection: Connection, prefetch: int) -> None:
         """Start consuming or standing by. Raises BrokerUnavailable."""
@@ -95,7 +95,7 @@ class ForeignSubscription(Subscription):
 
     async def leave(self) -> None:
         """Also save the messages that the queue deletes when it gets them back."""
-        held = sorted((*self._in_flight, *self._ready), key=lambda delivery: delivery.position)
+        held = sorted(self._held(), key=lambda delivery: delivery.position)
         try:
             await self._save([delivery for delivery in held if self._is_last(delivery)])
         finally:
@@ -127,9 +127,8 @@ class ForeignSubscription(Subscription):
     async def _widen_when_full(self, prefetch: int) -> None:
         """Wait for a full window: RabbitMQ requeues what is on its way to a cancelled consumer."""
         while self._channel is not None and self._prefetch == prefetch:
-            held = (*self._in_flight, *self._ready)
-            count = sum(delivery.tag > self._last_earlier_tag for delivery in held)
-            if count >= self._consumer_window:
+            consumers = list(map(self._consumer_of, self._held()))
+            if consumers.count(len(self._last_tags)) >= self._consumer_window:
                 await self._replace_consumer(self._channel, prefetch)
                 return
             await asyncio.sleep(_FULL_POLL_SECONDS)
@@ -141,25 +140,35 @@ class ForeignSubscription(Subscription):
 
     async def _replace_consumer(self, channel: Channel, window: int) -> None:
         """Receive up to `window` further messages, and keep those that have arrived."""
-        held = (*self._in_flight, *self._ready)
-        self._last_earlier_tag = max((delivery.tag for delivery in held), default=0)
         self._consumer_window = window
         self._window += window
         cancel = commands.Basic.Cancel(consumer_tag=self._tag)
-        self._replacements += 1
+        self._last_tags += (max(delivery.tag for delivery in self._held()),)
         await channel.call(cancel, commands.Basic.CancelOk)
         await consume(channel, self.queues[0], window, exclusive=self._is_exclusive, tag=self._tag)
 
     @property
     def _tag(self) -> str:
-        return f"postroom-{self._replacements:04}"
+        return f"postroom-{len(self._last_tags):04}"
 
     async def _watch(self, connection: Connection, *, is_active: bool) -> None:
         if not is_active:
             await self._stand_by(connection)
-        while await self._consumers(connection) <= 1:  # noqa: ASYNC110 - AMQP has no such event
+        earlier = self._own_consumers()
+        while await self._consumers(connection) <= max(earlier, self._own_consumers()):
+            earlier = self._own_consumers()
             await asyncio.sleep(_POLL_SECONDS * _GRACE_POLLS)
         self._warn_of_order("another consumer has joined")
+
+    def _own_consumers(self) -> int:
+        """A quorum queue counts a replaced consumer until its messages are acknowledged."""
+        return len({len(self._last_tags), *map(self._consumer_of, self._held())})
+
+    def _consumer_of(self, delivery: RabbitmqDelivery) -> int:
+        return bisect_left(self._last_tags, delivery.tag)
+
+    def _held(self) -> list[RabbitmqDelivery]:
+        return [*self._in_flight, *self._ready]
 
     async def _stand_by(self, connection: Connection) -> None:
         _log.warning(
