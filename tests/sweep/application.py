@@ -55,6 +55,10 @@ class FatalError(Exception):
     pass
 
 
+class ServiceDownError(Exception):
+    pass
+
+
 def second_type(route):
     return f"{route}.second"
 
@@ -149,7 +153,7 @@ def _consumer(world, plan, routes, declare):
         broker=None if world.plan.routes[plan.route] == "local" else "default",
         routes=routes,
         retry=RetryPolicy(max_attempts=MAX_ATTEMPTS, backoff=_BACKOFF),
-        errors={IgnoredError: "ignore", FatalError: "dead"},
+        errors={IgnoredError: "ignore", FatalError: "dead", ServiceDownError: "pause"},
         probe=_BACKOFF,
         lease=LEASE,
         poll=_THIRD,
@@ -288,6 +292,9 @@ class _Handler:
         if is_watched:
             run.follows_commit = await tenant.database.has_inbox_row(run.consumer, message.id)
         await self._world.injector.reach("handler", "before")
+        outages = tenant.service_outages
+        if any(name == run.consumer and run.process.startswith(only) for name, only in outages):
+            raise ServiceDownError
         await self._behave(tenant, run, tenant.journal.puts.get(message.id), secret)
         await self._world.injector.reach("handler", "after")
         run.outcome = "returned"

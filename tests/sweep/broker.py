@@ -1,8 +1,10 @@
 """A broker in memory whose calls go through the injector."""
 
 import asyncio
+from collections import Counter
 from contextlib import AsyncExitStack, asynccontextmanager, suppress
 from dataclasses import replace
+from datetime import timedelta
 from functools import partial
 
 from sqlalchemy.util import OrderedSet
@@ -19,9 +21,10 @@ from postroom.errors import (
     RefusedForGood,
     RefusedForNow,
 )
+from tests.sweep.checker import DELIVERY_LIMIT
 from tests.sweep.faults import process
 from tests.sweep.foreign import as_binary, as_foreign
-from tests.sweep.journal import Publish
+from tests.sweep.journal import Publish, Return
 from tests.sweep.lanes import lane_for
 from tests.sweep.loop import ProcessLock
 
@@ -59,6 +62,8 @@ class FaultyBroker(MemoryBroker):
         """End the subscriptions of a process, and requeue its deliveries."""
         for subscription in list(self._subscriptions):
             if subscription.process == name:
+                subscription.is_faulted = True
+                self._on_leave(subscription)
                 subscription.fail(BrokerUnavailable("the connection was closed"))
                 self._subscriptions.discard(subscription)
         for lock in self._active.values():
@@ -71,6 +76,10 @@ class FaultyBroker(MemoryBroker):
         for pending in lost:
             queue.finish(pending)
         return [pending.message for pending in lost]
+
+    def apply_retention(self, group):
+        """Like `purge`, but the broker shows the gap."""
+        return self._groups[group].lose(self._clock.now() + timedelta(seconds=1))
 
     async def ping(self):
         await self._call("broker.ping", super().ping, _ERRORS, lasting_effect=False)
@@ -95,15 +104,27 @@ class FaultyBroker(MemoryBroker):
     async def subscribe(self, topics, **options):
         async with AsyncExitStack() as active, super().subscribe(topics, **options) as subscription:
             subscription.process = process.get()
-            yield self._deliveries(subscription, active)
+            subscription.is_faulted = False
+            try:
+                yield self._iterator(subscription, self._deliveries(subscription, active))
+            finally:
+                self._on_leave(subscription)
 
     async def _deliveries(self, subscription, active):
         if self._active:
             await active.enter_async_context(self._active[subscription.group.name])
+
+        async def call(*args, **options):
+            try:
+                return await self._call(*args, **options)
+            except BrokerUnavailable:
+                subscription.is_faulted = True
+                raise
+
         async for delivery in subscription:
             self._on_receipt(subscription.group.name, delivery.message)
             # A failure here loses a delivery that the broker has sent.
-            await self._call(
+            await call(
                 "broker.receive",
                 partial(asyncio.sleep, 0),
                 _ERRORS,
@@ -111,9 +132,19 @@ class FaultyBroker(MemoryBroker):
                 lasting_effect=False,
             )
             group = subscription.group.name
-            faulty = _Delivery(delivery, self._call, partial(self._on_ack, group))
+            faulty = _Delivery(delivery, call, partial(self._on_ack, group))
+            self._count(faulty, subscription._in_flight.get(delivery))
             faulty.message = self._as_received(group, delivery.message)
             yield faulty
+
+    def _iterator(self, _subscription, deliveries):
+        return deliveries
+
+    def _count(self, delivery, pending):
+        pass
+
+    def _on_leave(self, subscription):
+        pass
 
     def _as_received(self, _group, message):
         return message
@@ -131,6 +162,8 @@ class SimulatedBroker(FaultyBroker):
     def __init__(self, world, groups):
         super().__init__(world.clock, world.injector, groups, holds_keys=world.plan.holds_keys)
         self._world = world
+        self._returns = Counter()
+        """By pending message. As in the real drivers, a release or a retry does not count."""
 
     @property
     def features(self):
@@ -145,6 +178,36 @@ class SimulatedBroker(FaultyBroker):
             record.kept_lane = self._is_leased(message)
             record.answer = "confirmed" if answer is None else type(answer).__name__
         return answers
+
+    def _iterator(self, subscription, deliveries):
+        has_limit = self._world.plan.delivery_limit
+        return _Resizable(subscription, deliveries) if has_limit else deliveries
+
+    def _count(self, delivery, pending):
+        if limit := self._world.plan.delivery_limit:
+            delivery.delivery_count = self._returns[pending] + 1
+            delivery.delivery_limit = limit
+
+    def _on_leave(self, subscription):
+        """Count the open deliveries, and dead-letter those at the limit."""
+        if not (limit := self._world.plan.delivery_limit):
+            return
+        group = subscription.group
+        consumer = group.name.partition("@")[0]
+        is_running = self._world.processes.is_serving(subscription.process)
+        for delivery, pending in list(subscription._in_flight.items()):
+            if not group.has(pending):
+                continue
+            self._returns[pending] += 1
+            count = self._returns[pending]
+            tenant, put = self._put_of(pending.message)
+            if is_running and not subscription.is_faulted:
+                now = self._clock.elapsed()
+                tenant.journal.returns.append(Return(consumer, put.label, count, now))
+            if count >= limit:
+                del subscription._in_flight[delivery]
+                tenant.journal.unordered.add((consumer, put.label))
+                group.dead_letter(pending, DELIVERY_LIMIT, self._clock.now())
 
     def _on_receipt(self, group, message):
         tenant, put = self._put_of(message)
@@ -204,6 +267,22 @@ class SimulatedBroker(FaultyBroker):
         return (
             [OutcomeUnknown("the connection was closed")] * len(answers) if is_closed else answers
         )
+
+
+class _Resizable:
+    """Changes its prefetch in place, like the subscriptions of SQS and Service Bus."""
+
+    def __init__(self, subscription, deliveries):
+        self._subscription = subscription
+        self._deliveries = deliveries
+
+    def __aiter__(self):
+        return self._deliveries
+
+    async def resize(self, prefetch):
+        self._subscription._prefetch = prefetch
+        self._subscription.wake()
+        return True
 
 
 class _Delivery:

@@ -9,8 +9,8 @@ Beside loss, repeated effects and order, it checks these rules:
   lease, a failover or an operator's command.
 - Only a handler's own failure is an attempt, a failed run has no effect, and `RetryAfter` is
   obeyed.
-- No paused or expired message is published or started. A paused consumer receives nothing, and in
-  the pause after a failover stores nothing.
+- No paused or expired message is published or started. A paused consumer receives nothing unless
+  its broker has a delivery limit, and in the pause after a failover stores nothing.
 - A stored message behind a waiting or parked one is held.
 - A key's versions only rise, and no gap is skipped before its patience is over.
 - A replay from before a prune is refused, as is a replay or discard without a filter. A replay
@@ -19,6 +19,8 @@ Beside loss, repeated effects and order, it checks these rules:
 - Each time a task becomes a dead letter, its hook takes effect once; no other hook runs.
 - A cancelled message does not start until it is replayed, whatever delivers it again.
 - A unique value has one message in each window, and a put that rolled back suppresses none.
+- Waiting returns a message to a broker with a delivery limit at most once, in its first delivery.
+- If a message has no effect, a dead letter, a count or a problem in `status` says so.
 - A sensitive message leaves no row once it is done, and its secret is in no event, error, header,
   audit record or archive.
 """
@@ -44,6 +46,7 @@ _RECOVERY = 3 * LEASE
 _STANDSTILL = 30
 _IDLE_SAMPLES = 5
 _UNHELD_SAMPLES = 3
+DELIVERY_LIMIT = "the broker's delivery limit"
 NOTICE = "notice"
 """Stands for the consumer in the effect of a handler's unique put."""
 _CLAIM_TOLERANCE = 0.01
@@ -57,6 +60,8 @@ _UNCOUNTED = 10
 """Seconds for which an error that may be an outage counts no attempt."""
 _STALLS = {"delay", "freeze", "timeout"}
 _HEARTBEAT_LOSSES = {*_STALLS, "kill", "outage", "refusal", "deadlock", "failover"}
+_COUNT_LOSSES = {"kill", "failover"}
+_LOST_REPLIES = {*_COUNT_LOSSES, "outage", "timeout"}
 _LEASE_LOSSES = {"kill", "freeze", "renewal", "failover"}
 """The kinds of faults after which another process may repeat what one has done."""
 
@@ -99,6 +104,7 @@ def _problems_of_tenant(plan, journal, all_runs):
         yield from (*rules.forced_ends(), *rules.stays_cancelled(), *rules.waits_for_long_calls())
         for rule in (rules.follow_ups, rules.commits, rules.reruns, rules.attempts, rules.versions):
             yield from rule()
+        yield from (*rules.returns(), *rules.reports())
         if plan.unique and consumer.puts:
             yield from rules.notices()
         if consumer.options["rate_limit"]:
@@ -400,6 +406,41 @@ class _ConsumerRules:
         may_be_stale = self._options["versions"] and self._later_of_key(put)
         return may_be_stale and self._may_be_late(put)
 
+    def returns(self):
+        for name, label, count, at in self._journal.returns:
+            # One tenant's consumers can be restarted within a process.
+            is_restart = _is_disturbed(self._journal, at - LEASE, at + LEASE, {"kill"})
+            if name == self._name and count > 1 and not (is_restart and self._plan.tenants[0]):
+                yield f"delivery spent on waiting: {label} in {name} at {at:.1f} s"
+
+    def reports(self):
+        """A process that dies takes the counts of its last seconds with it."""
+        journal = self._journal
+        if (report := journal.reports.get(self._name)) is None:
+            return
+        deleted = sum(name == self._name for name, _ in journal.deleted_unread)
+        if report.lost != deleted:
+            yield f"unreported: {deleted} deleted in {self._name}, and a problem for {report.lost}"
+        skipped = [label for name, label in journal.skipped if name == self._name]
+        may_forget = journal.crashes or _is_disturbed(journal, 0, math.inf, _COUNT_LOSSES)
+        if report.skipped != len(skipped) and not may_forget:
+            yield f"unreported: {len(skipped)} skipped in {self._name}, {report.skipped} counted"
+        for label, put in self._puts.items():
+            if label not in self._effects and label not in skipped and not self._is_told(put):
+                yield f"unreported: {label} has no effect in {self._name}"
+
+    def _is_told(self, put):
+        """Return whether a message without an effect needs no count."""
+        journal, pair = self._journal, (self._name, put.label)
+        # The last two are losses that no broker shows, and deletions by an operator.
+        if pair in {*journal.dead, *journal.deleted_unread, *journal.purged, *journal.given_up}:
+            return True
+        if _is_skipped_tick(journal, pair) or any(put.label == e.call for e in journal.edits):
+            return True  # the audit log has the tick, and another call stands for the edit
+        # A process cannot count a commit whose reply it did not get.
+        has_crashed = any(at >= put.at for _, at in journal.crashes)
+        return has_crashed or _is_disturbed(journal, put.at, math.inf, _LOST_REPLIES)
+
     def repeats(self):
         arrives_twice = self._plan.routes[self._consumer.route] == "both"
         has_inbox = self._consumer.handler["inbox"] or arrives_twice
@@ -592,6 +633,8 @@ class _ConsumerRules:
         journal = self._journal
         if "expired" in reason:
             return put.expires_at < journal.samples[-1].at
+        if reason == DELIVERY_LIMIT:
+            return True  # `returns` checks who used it up
         if "cancelled by" in reason:
             return (self._name, put.label) in journal.cancels
         if "the process ended" in reason:
@@ -660,7 +703,8 @@ class _ConsumerRules:
             # A stored message that waits for a version is reported in the same way.
             if pause.follows_failover and self._options["versions"] != "park-gaps":
                 yield from self._in_pause("stored", journal.stores, pause, _STALLS - {"delay"})
-            yield from self._in_pause("received", journal.receipts, pause, {"freeze"})
+            if not self._plan.delivery_limit:
+                yield from self._in_pause("received", journal.receipts, pause, {"freeze"})
 
     def _in_pause(self, verb, records, pause, excuses):
         for name, process, at in records if pause.consumer == self._name else ():

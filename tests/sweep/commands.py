@@ -18,7 +18,7 @@ from postroom.store import Query, inbox_route
 from tests.sweep.application import may_time_out
 from tests.sweep.checker import LISTED_AFTER
 from tests.sweep.faults import process
-from tests.sweep.journal import Pause
+from tests.sweep.journal import Pause, Report
 from tests.sweep.tasks import PERIODIC
 
 _ACTOR = "operator"
@@ -387,6 +387,23 @@ class Operator:
                 await self._repair(report, missing)
             if pause.actor == "on_failover":
                 await operations.resume(consumer, actor=_ACTOR)
+
+    async def reports(self):
+        """Return what `status` says of each consumer's messages without an effect."""
+        status = await self._operations.status()
+        if not hasattr(status, "gaps"):
+            return {}  # an older release
+        skipped = {
+            inbox.name: sum(skip.count for skip in inbox.skipped) for inbox in status.consumers
+        }
+        losing = {item.consumer for item in status.findings if item.code == "messages_lost"}
+        return {
+            name: Report(
+                skipped.get(name, 0),
+                sum(gap.count for gap in status.gaps if gap.group == group and name in losing),
+            )
+            for name, group in self._tenant.groups.items()
+        }
 
     async def inspect(self, position):
         """Run every query; none may raise, or disturb the work."""

@@ -10,6 +10,7 @@ from dataclasses import replace
 from tests.sweep.debounces import with_debounces
 from tests.sweep.foreign import with_foreign_producers
 from tests.sweep.handovers import with_handover_race
+from tests.sweep.limits import with_broker_limits
 from tests.sweep.long_calls import with_long_calls
 from tests.sweep.plan import TASKS, ConsumerPlan, Plan, Step, TaskPlan, Trigger
 from tests.sweep.races import choose_races
@@ -155,7 +156,8 @@ def generate(seed):
     plan, steps = with_long_calls(random.Random(f"long calls {seed}"), plan, steps)
     plan = with_foreign_producers(random.Random(f"foreign {seed}"), plan)
     steps = with_debounces(random.Random(f"debounces {seed}"), plan, steps)
-    return plan, with_handover_race(random.Random(f"handovers {seed}"), plan, steps)
+    steps = with_handover_race(random.Random(f"handovers {seed}"), plan, steps)
+    return with_broker_limits(random.Random(f"limits {seed}"), plan, steps)
 
 
 def _incident(rng, plan, kind, at):

@@ -116,6 +116,24 @@ class Sample(NamedTuple):
     """The pairs that are ready, although a waiting or parked row blocks their key."""
 
 
+class Return(NamedTuple):
+    """A delivery that a consumer gave back by unsubscribing, with no stop or broker fault."""
+
+    consumer: str
+    label: str
+    count: int
+    """Which delivery of the message it was."""
+    at: float
+
+
+class Report(NamedTuple):
+    """What `status` says of one consumer at the end."""
+
+    skipped: int
+    lost: int
+    """The size of its gaps, if it has the problem `messages_lost`."""
+
+
 @dataclass
 class Journal:
     """Unless stated otherwise, a set holds pairs of a consumer and a message's label."""
@@ -195,6 +213,13 @@ class Journal:
     """The pair and the time of each kill by a handler."""
     purged: set = field(default_factory=set)
     """Lost by the broker or by a restore."""
+    deleted_unread: list = field(default_factory=list)
+    """The pair of each delivery that the broker's retention has deleted."""
+    returns: list = field(default_factory=list)
+    skipped: list = field(default_factory=list)
+    """The consumer and the label, if the event has an id, of each `Skipped`."""
+    reports: dict = field(default_factory=dict)
+    """By consumer; filled at the end."""
     undone: set = field(default_factory=set)
     """Stored messages whose put a failover has lost; they must have no effect."""
     given_up: set = field(default_factory=set)

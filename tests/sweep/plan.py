@@ -61,6 +61,8 @@ class Plan:
     """Whether the foreign messages are binary, and need a registry that is sometimes down."""
     foreign: tuple = ()
     """The consumers whose deliveries have no id, type, key or version in their own fields."""
+    delivery_limit: int | None = None
+    """The broker dead-letters a message if the subscription ends in this delivery of it."""
 
 
 class Trigger(NamedTuple):

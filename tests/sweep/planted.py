@@ -325,7 +325,7 @@ BUGS = {
     ),
     "redelivery-is-no-suspect": Bug(
         "consumer/receiving/delivery.py",
-        "is_recovered=delivery.redelivered",
+        "is_recovered=is_repeated",
         "is_recovered=False",
         "stuck",
         seed=20,
@@ -487,11 +487,30 @@ BUGS = {
     ),
     # Deliveries
     "acknowledge-in-an-outage": Bug(
-        "consumer/receiving/ack.py",
-        "delivery.release()",
-        "delivery.ack()",
+        "consumer/receiving/delivery.py",
+        "case Unavailable():\n                return outcome",
+        "case Unavailable():\n                await self._acks.ack(delivery)\n"
+        "                return Result.RETURNED",
         "acknowledged without a record",
         seed=2,
+    ),
+    "pause-returns-a-redelivery": Bug(
+        "consumer/receiving/held.py",
+        "count is None or (count == 1 and (limit is None or limit > count + 1))",
+        "True",
+        "delivery spent on waiting",
+    ),
+    "ignored-message-is-not-counted": Bug(
+        "consumer/attempts/attempt.py",
+        "if attempt.is_ignored and outcome is Result.DONE:",
+        "if False:",
+        "unreported",
+    ),
+    "gap-is-no-problem": Bug(
+        "operations/status/gaps.py",
+        "_counts(status, is_certain=True)",
+        "()",
+        "unreported",
     ),
     "lost-acknowledgement-keeps-the-subscription": Bug(
         "consumer/receiving/ack.py",
@@ -549,9 +568,9 @@ BUGS = {
         covered_by="tests/consumer/test_hung_handlers.py",
     ),
     "waiting-deliveries-are-stored-ahead-of-the-running-one": Bug(
-        "consumer/receiving/stalls.py",
-        "for delivery in (*running, *waiting)]",
-        "for delivery in waiting]",
+        "consumer/receiving/held.py",
+        "store_deliveries(rows, after=earlier)",
+        "store_deliveries(rows, after=())",
         "reordered",
         seed=25,
     ),

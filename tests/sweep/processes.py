@@ -55,6 +55,13 @@ class Processes:
     def are_running(self):
         return all(current.is_running for current in self._current.values())
 
+    def is_serving(self, name):
+        """Return whether the process runs, and has not been asked to stop."""
+        return any(
+            current.name == name and current.is_running and not current.stop.is_set()
+            for current in self._current.values()
+        )
+
     def are_healthy(self):
         reports = (current.app.health.report() for current in self._current.values())
         return self.are_running() and all(r.ready and not r.warnings for r in reports)
@@ -172,6 +179,9 @@ class Processes:
             tenant.note_handling(event.consumer, event.message)
         if isinstance(event, events.Stored):
             tenant.journal.stores.append((event.consumer, process.get(), world.clock.elapsed()))
+        if type(event).__name__ == "Skipped":  # older releases lack it
+            put = tenant.journal.puts.get(event.message_id)
+            tenant.journal.skipped.append((event.consumer, put and put.label))
         if isinstance(event, events.Dead):
             tenant.note_dead(None, event.entry.message, event.error)
         if isinstance(event, events.DeadLettered):

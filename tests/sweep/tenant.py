@@ -32,6 +32,8 @@ _NO_PROGRESS = 150
 _PROMOTION = 0.11
 """Seconds in which no transaction runs; just above the time for which a connection is trusted."""
 _NOTICED_WITHIN = 20
+_HEARTBEAT = 7
+"""Seconds within which a worker publishes its counts."""
 _DELAY = 5
 _SLOW_COMMIT = 1.5
 _TIMING = ("deliver_at", "expires_at")
@@ -81,6 +83,8 @@ class Tenant:
         self.inbox_pruned_before = None
         self.fixed = set()
         """The labels of the messages whose handler works from now on."""
+        self.service_outages = []
+        """Each consumer whose handlers cannot reach a service, and a prefix of its processes."""
         self.leaks = LeakSearch(self.journal, self.store)
         self._tasks = TaskRecorder(self) if self.plan.tasks else None
         self._backend = backend
@@ -236,7 +240,23 @@ class Tenant:
             await self.world.broker.publish(messages, timeout=None)
 
     async def _purge(self, consumer):
-        lost = self.world.broker.purge(self.groups[consumer])
+        await self._note_lost(consumer, self.world.broker.purge(self.groups[consumer]))
+
+    async def _retention(self, consumer):
+        lost = self.world.broker.apply_retention(self.groups[consumer])
+        for message in lost:
+            self.journal.deleted_unread += self.pairs([message.id], consumer)
+        await self._note_lost(consumer, lost)
+
+    async def _service_down(self, consumer, only, seconds):
+        """With a number in `only`, other processes still reach the service."""
+        outage = consumer, "p" if only is None else f"p{only}."
+        self.world.note_fault("service", seconds)
+        self.service_outages.append(outage)
+        await asyncio.sleep(seconds)
+        self.service_outages.remove(outage)
+
+    async def _note_lost(self, consumer, lost):
         self.journal.purged |= self.pairs((message.id for message in lost), consumer)
         unsent = await self.store.find(_UNSENT, limit=_ALL)
         unpublished = {row.message.id for row in unsent if consumer_of(row.route) is None}
@@ -517,6 +537,10 @@ class Tenant:
         for pause in self.journal.pauses:
             if (pause.consumer, pause.process) == (consumer, process_name):
                 pause.ended = min(pause.ended, self.clock.elapsed())
+
+    async def note_reports(self):
+        await asyncio.sleep(_HEARTBEAT)
+        self.journal.reports = await self._operator.reports()
 
     async def note_effects(self):
         rows = await self.store.find(Query(route=inbox_route(LEDGER)), limit=_ALL)

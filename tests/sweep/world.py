@@ -85,6 +85,8 @@ class World:
                 await self._play_part(part)
                 if any(problems_in(self.plan, journals)):
                     break  # a later fault could excuse it
+            else:
+                await asyncio.gather(*(self.start(tenant.note_reports()) for tenant in tenants))
             return deepcopy(journals)  # the cancelled tasks still change them
         finally:
             self._verbose = False
