@@ -483,7 +483,7 @@ async def test_the_last_delivery_in_broker_mode_becomes_a_dead_letter(rabbit, ne
             await broker.replay_dead("billing")
             await require_all_handled(worker)
 
-    assert any("12 waiting messages were delivered before" in text for text in warnings)
+    assert any("12 waiting messages may be near a delivery limit" in text for text in warnings)
     assert [letter.message.payload for letter in letters] == bodies(ORDERS)
     assert "delivery limit" in letters[0].reason
 

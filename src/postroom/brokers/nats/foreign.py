@@ -221,7 +221,7 @@ def _losses(stream: Config, consumer: Config) -> Iterator[Problem]:
     if consumer.get("max_deliver", -1) > 0:
         problems.append(
             f"{about} drops a message after {consumer['max_deliver']} deliveries (max_deliver), "
-            "counting those during restarts and outages"
+            "counting those during restarts"
         )
     if consumer.get("inactive_threshold"):
         problems.append(f"{about} loses its position when it is idle for its inactive_threshold")

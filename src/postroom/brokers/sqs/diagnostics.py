@@ -263,7 +263,7 @@ def _redrive(source: Source, queue: Attributes) -> Iterator[Problem]:
     target, receives = _name_in(redrive["deadLetterTargetArn"]), int(redrive["maxReceiveCount"])
     problem = (
         f"queue {source.queue} has a redrive policy, which moves a message to {target} after "
-        f"{receives} receives, counting those during restarts and outages"
+        f"{receives} receives, counting those during restarts"
     )
     if source.fifo:
         problem += "; later messages of its key then overtake it"

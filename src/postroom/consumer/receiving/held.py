@@ -2,7 +2,7 @@
 
 Invariant: waiting never uses up a broker's delivery limit. A paused consumer keeps its deliveries.
 If the pause lasts, it unsubscribes so that a peer can try, but a message whose deliveries are
-counted is returned only once. If such a message must wait again, it moves to the inbox, because a
+counted is returned only once. If it must wait near its limit, it moves to the inbox, because a
 restart or the broker's timeout could take it back for the last time.
 """
 
@@ -34,9 +34,10 @@ def may_return(delivery: Delivery) -> bool:
 
 
 def _is_at_risk(delivery: Delivery) -> bool:
-    """Return whether the message was returned before, and a delivery limit may be near."""
+    """Return whether it has used half of its deliveries; under an unknown limit, a second one."""
     count = delivery_count(delivery) or 0
-    return count > 1 and count * 2 > (delivery_limit(delivery) or 0)
+    limit = delivery_limit(delivery)
+    return count > 1 if limit is None else count * 2 > limit
 
 
 class HeldDeliveries:
@@ -110,9 +111,9 @@ class HeldDeliveries:
             self._has_warned = True
             first = at_risk[0]
             problem = (
-                f"{len(at_risk)} waiting messages were delivered before, such as "
-                f"{first.message.id} ({delivery_count(first)} times); a restart or the broker's "
-                "timeout counts another delivery, and at a delivery limit the broker removes them"
+                f"{len(at_risk)} waiting messages may be near a delivery limit, such as "
+                f"{first.message.id} in delivery {delivery_count(first)}; a restart or the "
+                "broker's timeout counts another, and at the limit the broker removes them"
             )
             self._acks.observers.emit(warning(self._options.name, problem, _FIX))
 

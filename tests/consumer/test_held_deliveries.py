@@ -1,0 +1,64 @@
+"""What a paused consumer does with deliveries that its broker counts."""
+
+from dataclasses import replace
+from datetime import timedelta
+
+import pytest
+
+from postroom import events
+from postroom.brokers.memory.subscription import MemoryDelivery
+from tests.consumer.conftest import SHORT, OrderPlaced
+
+OPTIONS = {
+    "errors": {LookupError: "pause"},
+    "lease": 0.3,
+    "probe": replace(SHORT.backoff, initial=timedelta(milliseconds=20)),
+}
+
+
+@pytest.fixture
+def counts(monkeypatch):
+    """Make the memory broker count deliveries; return the count of each one that it makes."""
+    made = []
+    create = MemoryDelivery.__init__
+
+    def create_counted(delivery, subscription, pending):
+        create(delivery, subscription, pending)
+        delivery.delivery_count = pending.deliveries
+        made.append(pending.deliveries)
+
+    monkeypatch.setattr(MemoryDelivery, "__init__", create_counted)
+    return made
+
+
+def fail(_order, _context):
+    raise LookupError
+
+
+async def test_a_lasting_pause_returns_a_message_once(simple, counts):
+    simple.invoke = fail
+    await simple.publish(OrderPlaced("ann", 1))
+    pauses_before = []
+
+    def has_waited_again():
+        if len(counts) == 1:
+            pauses_before[:] = [simple.count(events.ConsumerPaused)]
+        return pauses_before and simple.count(events.ConsumerPaused) > pauses_before[0] + 25
+
+    workers = [simple.consumer(**OPTIONS) for _ in range(2)]
+    await simple.consume(*workers, until=has_waited_again)
+
+    assert counts == [1, 2]
+    assert any("near a delivery limit" in getattr(e, "problem", "") for e in simple.events)
+
+
+async def test_a_worker_without_a_peer_returns_nothing(simple, counts):
+    simple.invoke = fail
+    await simple.publish(OrderPlaced("ann", 1))
+
+    await simple.consume(
+        simple.consumer(**OPTIONS), until=lambda: simple.count(events.ConsumerPaused) > 25
+    )
+
+    assert counts == [1]
+    assert simple.count(events.Subscribed) == 1
