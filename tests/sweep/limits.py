@@ -18,14 +18,14 @@ def with_broker_limits(rng, plan, steps):
     added = []
     at = 0
     for _ in range(rng.randint(1, 3)):
-        seconds = rng.choice((1, 4, 12))
+        seconds = rng.choice((1, 6, 6, 12))
         added.append(_wait(rng, plan, consumer, at, seconds))
         added.append(Step(at + rng.choice((0, 0.5)), "put", _burst(rng, consumer)))
-        if has_retention and rng.random() < 0.7:
-            added.append(Step(at + seconds * rng.random(), "retention", {"consumer": consumer}))
-        if rng.random() < 0.3:
+        if has_retention:
+            added += _deletions(rng, consumer, at + seconds / 2)
+        for share in rng.choice(((), (0.5,), (0.3, 0.6, 0.9))):
             process = {"number": rng.randrange(plan.processes), "seconds": 1.1}
-            added.append(Step(at + seconds / 2, rng.choice(("restart", "kill")), process))
+            added.append(Step(at + seconds * share, rng.choice(("restart", "kill")), process))
         at += seconds + rng.choice((0, 0.1, 3))
     tenant = rng.choice(plan.tenants)
     added = [step._replace(tenant=tenant, part=_PART) for step in added]
@@ -41,6 +41,14 @@ def _wait(rng, plan, consumer, at, seconds):
         "cut_off": {"number": number, "connection": "database", "share": 1},
     }[action]
     return Step(at, action, arguments | {"seconds": seconds})
+
+
+def _deletions(rng, consumer, at):
+    """Only what no consumer holds is deleted, so most need an operator's pause."""
+    pause = {"consumer": consumer, "whole_route": False, "seconds": 10}
+    steps = [Step(at, "pause", pause)] if rng.random() < 0.6 else []
+    steps.append(Step(at + 4, "put", _burst(rng, consumer)))
+    return [*steps, Step(at + rng.uniform(4, 10), "retention", {"consumer": consumer})]
 
 
 def _burst(rng, consumer):

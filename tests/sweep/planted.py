@@ -499,18 +499,21 @@ BUGS = {
         "count is None or (count == 1 and (limit is None or limit > count + 1))",
         "True",
         "delivery spent on waiting",
+        seed=37,
     ),
     "ignored-message-is-not-counted": Bug(
         "consumer/attempts/attempt.py",
         "if attempt.is_ignored and outcome is Result.DONE:",
         "if False:",
         "unreported",
+        seed=24,
     ),
     "gap-is-no-problem": Bug(
         "operations/status/gaps.py",
         "_counts(status, is_certain=True)",
         "()",
         "unreported",
+        seed=2,
     ),
     "lost-acknowledgement-keeps-the-subscription": Bug(
         "consumer/receiving/ack.py",
