@@ -27,6 +27,8 @@ def with_broker_limits(rng, plan, steps):
             process = {"number": rng.randrange(plan.processes), "seconds": 1.1}
             added.append(Step(at + seconds * share, rng.choice(("restart", "kill")), process))
         at += seconds + rng.choice((0, 0.1, 3))
+    if limit and rng.random() < 0.5:
+        added += _repeated_pauses(rng, consumer, at)
     tenant = rng.choice(plan.tenants)
     added = [step._replace(tenant=tenant, part=_PART) for step in added]
     return replace(plan, delivery_limit=limit), steps + added
@@ -41,6 +43,17 @@ def _wait(rng, plan, consumer, at, seconds):
         "cut_off": {"number": number, "connection": "database", "share": 1},
     }[action]
     return Step(at, action, arguments | {"seconds": seconds})
+
+
+def _repeated_pauses(rng, consumer, at):
+    """The same messages wait through two pauses, of which each is long enough to unsubscribe."""
+    pause = {"consumer": consumer, "whole_route": False, "seconds": 5}
+    return [
+        Step(at, "service_down", {"consumer": consumer, "only": None, "seconds": 19}),
+        Step(at, "put", _burst(rng, consumer)),
+        Step(at + 3, "pause", pause),
+        Step(at + 12, "pause", pause),
+    ]
 
 
 def _deletions(rng, consumer, at):
