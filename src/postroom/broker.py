@@ -164,7 +164,7 @@ class Assigned(Protocol):
 class Counted(Protocol):
     """A delivery from a queue that may have a delivery limit (optional).
 
-    A waiting consumer returns such a message to the broker at most once.
+    Waiting uses at most half of its deliveries, or one if the limit is unknown.
     """
 
     @property

@@ -42,7 +42,7 @@ def test_output_stays_valid_and_proportional_to_the_payload(shop, name):
 
 def test_brackets_in_strings_are_not_nesting(shop):
     value = {"text": '\\"[{' * 100}
-    message = Message(type="t", payload=json.dumps(value).encode())
+    message = Message(type="brackets", payload=json.dumps(value).encode())
     store_dead(shop, message)
 
     assert shop.cli("dead", "show", message.id, "--json").json["payload"] == value

@@ -62,3 +62,21 @@ async def test_a_worker_without_a_peer_returns_nothing(simple, counts):
 
     assert counts == [1]
     assert simple.count(events.Subscribed) == 1
+
+
+async def test_a_peer_gets_a_redelivered_message_that_is_far_from_its_limit(
+    simple, counts, monkeypatch
+):
+    monkeypatch.setattr(MemoryDelivery, "delivery_limit", 21, raising=False)
+
+    def fail_twice(order, context):
+        if len(counts) < 3:
+            fail(order, context)
+
+    simple.invoke = fail_twice
+    await simple.publish(OrderPlaced("ann", 1))
+
+    workers = [simple.consumer(**OPTIONS) for _ in range(2)]
+    await simple.consume(*workers, until=lambda: simple.count(events.Committed))
+
+    assert counts == [1, 2, 3]

@@ -19,7 +19,7 @@ Beside loss, repeated effects and order, it checks these rules:
 - Each time a task becomes a dead letter, its hook takes effect once; no other hook runs.
 - A cancelled message does not start until it is replayed, whatever delivers it again.
 - A unique value has one message in each window, and a put that rolled back suppresses none.
-- Waiting returns a message to a broker with a delivery limit at most once, in its first delivery.
+- Waiting returns a message to its broker only while it has used less than half of its deliveries.
 - If a message has no effect, a dead letter, a count or a problem in `status` says so.
 - A sensitive message leaves no row once it is done, and its secret is in no event, error, header,
   audit record or archive.
@@ -410,7 +410,8 @@ class _ConsumerRules:
         for name, label, count, at in self._journal.returns:
             # One tenant's consumers can be restarted within a process.
             is_restart = _is_disturbed(self._journal, at - LEASE, at + LEASE, {"kill"})
-            if name == self._name and count > 1 and not (is_restart and self._plan.tenants[0]):
+            is_late = count * 2 >= self._plan.delivery_limit
+            if name == self._name and is_late and not (is_restart and self._plan.tenants[0]):
                 yield f"delivery spent on waiting: {label} in {name} at {at:.1f} s"
 
     def reports(self):

@@ -496,7 +496,7 @@ BUGS = {
     ),
     "pause-returns-a-redelivery": Bug(
         "consumer/receiving/held.py",
-        "count is None or (count == 1 and (limit is None or limit > count + 1))",
+        "count <= 1 if limit is None else count * 2 < limit",
         "True",
         "delivery spent on waiting",
         seed=14,

@@ -179,7 +179,7 @@ def test_the_generator_uses_every_action_and_value():
     consumers = [consumer for plan in plans for consumer in plan.consumers]
 
     actions = {"put", "stall", "cancel", *history.FAULTS, *history.COMMANDS, *stuck_ticks.COMMANDS}
-    assert {step.action for step in steps} == actions
+    assert {step.action for step in steps} == actions | {"retention", "service_down"}
     for name, values in history.CONSUMER_OPTIONS.items():
         assert {consumer.options[name] for consumer in consumers} == set(values)
 
@@ -191,6 +191,7 @@ def test_the_fixed_seeds_use_every_feature():
 
     assert actions >= {step.action for seed in FURTHER_SEEDS for step in history.generate(seed)[1]}
     assert any(plan.unique and plan.sensitive and plan.tasks for plan in plans)
+    assert any(plan.delivery_limit for plan in plans)
     assert any(plan.foreign and plan.tasks for plan in plans)
     assert any(plan.foreign and plan.has_codec for plan in plans)
     assert any(plan.hook_behaviour for plan in tasks)

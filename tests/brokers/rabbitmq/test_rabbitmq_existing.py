@@ -198,9 +198,10 @@ async def test_readers_take_over_one_at_a_time_and_in_order(
                 active = await stack.enter_async_context(subscribe(first, 2))
                 await until(lambda: f"standing by, because queue {theirs}" in caplog.text)
             assert (await receive(active)).message.payload == b"0"
-            consumers = [queue.consumers for queue in await second.queues()]
             standby = await stack.enter_async_context(subscribe(second, 2))
-            assert [queue.consumers for queue in await second.queues()] == consumers
+            [queue] = await second.queues()
+            # A quorum queue also counts the consumers that the active one has replaced.
+            assert queue.consumers == 1 or (arguments == QUORUM and queue.consumers == 3)
             assert standby.is_standing_by
 
             (await first._connect()).abort("cut by the test")

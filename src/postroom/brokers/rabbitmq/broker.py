@@ -546,8 +546,7 @@ class RabbitmqBroker:
                 prefetch_record=partial(self._prefetch_record, group),
             )
         )
-        if isinstance(subscription, ForeignSubscription):
-            subscription.limit = self._inspector.queue_limits.get(subscription.queues[0])
+        subscription.limit = await self._inspector.queue_limit(group)
         self._groups.add(group)
         self._subscriptions.add(subscription)
         try:

@@ -102,7 +102,7 @@ class ForeignSubscription(Subscription):
             await super().leave()
 
     def _is_last(self, delivery: RabbitmqDelivery) -> bool:
-        limit = delivery.delivery_limit
+        limit = self.limit and self.limit.deliveries
         if self.limit is None and self.version >= (4, 0):
             limit = DEFAULT_DELIVERY_LIMIT + 1
         return limit is not None and delivery.delivery_count == limit

@@ -63,8 +63,6 @@ class Inspector:
         self._connect = connect
         self._management = management
         self._bindings = bindings
-        self.queue_limits: dict[str, QueueLimit] = {}
-        """By name: the foreign queues whose settings have been read."""
         self._not_streams: dict[str, Connection] = {}
 
     async def parts(
@@ -189,6 +187,14 @@ class Inspector:
             self._not_streams[queue] = connection
         return None
 
+    async def queue_limit(self, group: str) -> QueueLimit | None:
+        """Return the delivery limit of the group's first queue, if the management API tells it."""
+        if self._management is not None:
+            with suppress(BrokerUnavailable):
+                settings = await self._management.settings("queue", self._names.queue(group, 0))
+                return _queue_limit(settings, (await self._connect()).version)
+        return None
+
     async def _check_patterns(self, exchange: str, patterns: str) -> list[Problem]:
         kind = await self._type_of(exchange)
         if kind == "direct" or (kind is None and exchange == "postroom"):
@@ -230,8 +236,6 @@ class Inspector:
                 fix = f"ask its owner, because {error.reason}"
             else:
                 version = (await self._connect()).version
-                if kind == "queue":
-                    self.queue_limits[name] = _queue_limit(settings, version)
                 risks = (
                     _queue_risks(settings, version)
                     if kind == "queue"
@@ -282,6 +286,8 @@ def _limits(settings: Mapping[str, Any], version: tuple[int, int]) -> dict[str, 
 
 def _queue_limit(settings: Mapping[str, Any], version: tuple[int, int]) -> QueueLimit:
     """Count on a quorum queue without a limit too: the API shows a new policy only later."""
-    requeues = _limits(settings, version).get("delivery-limit", -1)
-    deliveries = requeues + 1 if isinstance(requeues, int) and requeues >= 0 else None
-    return QueueLimit(is_counted=settings.get("type") != "classic", deliveries=deliveries)
+    policy = settings.get("effective_policy_definition") or {}
+    # The lower of the argument and the policy applies, and -1 stands for no limit.
+    values = (_limits(settings, version).get("delivery-limit"), dict(policy).get("delivery-limit"))
+    deliveries = [value + 1 for value in values if isinstance(value, int) and value >= 0]
+    return QueueLimit(settings.get("type") != "classic", min(deliveries, default=None))

@@ -27,6 +27,7 @@ from postroom.brokers.rabbitmq.membership import Membership, Unseen
 from postroom.brokers.rabbitmq.redeliveries import PrefetchRecord
 from postroom.brokers.rabbitmq.subscription import (
     PublishCopy,
+    QueueLimit,
     RabbitmqDelivery,
     Subscription,
 )
@@ -54,6 +55,7 @@ class _Partition(Subscription):
         )
         self.handover: asyncio.Task[None] | None = None
         self._owner = owner
+        self.limit = owner.limit
         self._changed = owner.changed
         self._copying = 0
 
@@ -131,6 +133,7 @@ class PartitionedSubscription(BufferedSubscription[RabbitmqDelivery]):
         self.unseen = unseen
         self.prefetch_record = prefetch_record
         self.changed = self._changed
+        self.limit: QueueLimit | None = None
         self._count = names.partitions or 1
         self._prefetch = 0
         self._partitions: deque[_Partition] = deque()

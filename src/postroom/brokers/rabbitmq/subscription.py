@@ -74,8 +74,8 @@ class Subscription(BufferedSubscription["RabbitmqDelivery"]):
         self.is_foreign = names.has_foreign_queue(group)
         """Whether the queue may lack a dead-letter exchange, so that a reject drops a message."""
         self.has_retry_queues = names.has_retry_queues(group)
-        self.limit = None if self.is_foreign else QueueLimit(names.queue_type == "quorum")
-        """None if even the type of the queue is unknown."""
+        self.limit: QueueLimit | None = None
+        """What the management API has told."""
         self._channel: Channel | None = None
         self._acks: AckBuffer | None = None
         self._prefetch = 0
@@ -314,14 +314,24 @@ class RabbitmqDelivery:
         """How often a quorum queue has delivered it; None in a classic queue, without limits."""
         limit = self._subscription.limit
         requeues = self.requeues(self._subscription.version)
-        is_counted = limit.is_counted if limit else requeues > 0 or not self._content.redelivered
+        if limit is not None:
+            is_counted = limit.is_counted
+        elif self._subscription.is_foreign:
+            is_counted = requeues > 0 or not self._content.redelivered
+        else:
+            is_counted = self._subscription.names.queue_type == "quorum"
         return requeues + 1 if is_counted else None
 
     @property
     def delivery_limit(self) -> int | None:
-        """How often its queue delivers it at most, if the management API has told."""
+        """How often its queue delivers it at most; None for a foreign one that is unknown.
+
+        A queue without a limit gets the default one when RabbitMQ 3 is upgraded.
+        """
         limit = self._subscription.limit
-        return limit.deliveries if limit else None
+        if limit is None and self._subscription.is_foreign:
+            return None
+        return (limit and limit.deliveries) or DEFAULT_DELIVERY_LIMIT + 1
 
     def requeues(self, version: tuple[int, int]) -> int:
         """Return how often a quorum queue on this server version has requeued the message."""

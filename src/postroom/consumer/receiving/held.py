@@ -1,9 +1,9 @@
 """Decide what becomes of the deliveries that a waiting consumer holds.
 
 Invariant: waiting never uses up a broker's delivery limit. A paused consumer keeps its deliveries.
-If the pause lasts, it unsubscribes so that a peer can try, but a message whose deliveries are
-counted is returned only once. If it must wait near its limit, it moves to the inbox, because a
-restart or the broker's timeout could take it back for the last time.
+If the pause lasts, it unsubscribes so that a peer can try, but only while each message has half
+of its deliveries left. A message that must wait again moves to the inbox, because a restart or the
+broker's timeout could take it back for the last time.
 """
 
 import asyncio
@@ -27,17 +27,22 @@ _FIX = "end the pause, or have the queue's owner raise or remove its delivery li
 
 
 def may_return(delivery: Delivery) -> bool:
-    """Return whether its broker has no limit, or leaves it a spare delivery after this one."""
-    count = delivery_count(delivery)
+    """Return whether it has used less than half of its deliveries; if unknown, only the first."""
+    count = delivery_count(delivery) or 0
     limit = delivery_limit(delivery)
-    return count is None or (count == 1 and (limit is None or limit > count + 1))
+    return count <= 1 if limit is None else count * 2 < limit
 
 
 def _is_at_risk(delivery: Delivery) -> bool:
-    """Return whether it has used half of its deliveries; under an unknown limit, a second one."""
+    """Return whether it has used over half of its deliveries; if unknown, more than the first."""
     count = delivery_count(delivery) or 0
     limit = delivery_limit(delivery)
     return count > 1 if limit is None else count * 2 > limit
+
+
+def _should_store(delivery: Delivery) -> bool:
+    """Also true far from the limit, because a driver may not know of a lower one."""
+    return (delivery_count(delivery) or 0) > 1 or _is_at_risk(delivery)
 
 
 class HeldDeliveries:
@@ -49,8 +54,8 @@ class HeldDeliveries:
         self._database = parts.database
         self._acks = acks
         self._now = asyncio.get_running_loop().time
-        self._patience = self._least_patience = parts.options.lease.total_seconds() / 3
-        """Seconds of an outage after which counted deliveries go to a peer; doubles each time."""
+        self._patience = parts.options.lease.total_seconds() / 3
+        """Seconds until a pause unsubscribes; they double with each delivery that is counted."""
         self._failing_since = self._now()
         self._has_warned = False
         self.takeover_seconds = 0.0
@@ -59,28 +64,24 @@ class HeldDeliveries:
     def note_first_failure(self) -> None:
         """Start the time of an outage, after the consumer has made progress."""
         self._failing_since = self._now()
-        self._patience = self._least_patience
         self._has_warned = False
 
     async def should_return(self, held: Sequence[Delivery], paused_at: float) -> bool:
         """Return whether the pause that began at this time should end the subscription now."""
-        now = self._now()
-        is_free = not any(map(delivery_count, held))
-        if self._database.pause.current:
-            has_lasted = now - paused_at >= self._least_patience
-            return is_free or (has_lasted and all(map(may_return, held)))
-        if is_free:
-            return now - self._failing_since >= self._least_patience
-        if now - self._failing_since < self._patience or not all(map(may_return, held)):
+        count = max((delivery_count(delivery) or 0 for delivery in held), default=0)
+        is_operator = self._database.pause.current is not None
+        if is_operator and not count:
+            return True
+        waited = self._now() - (paused_at if is_operator else self._failing_since)
+        if waited < self._patience * 2 ** max(count - 1, 0) or not all(map(may_return, held)):
             return False
+        if is_operator or not count:
+            return True
         has_peer = await self._has_peer()
-        if has_peer is False:
-            return False
-        self._patience *= 2
         if has_peer:
             deliveries = self._parts.running.deliveries
             self.takeover_seconds = getattr(deliveries, "takeover_seconds", 0)
-        return True
+        return has_peer is not False
 
     async def until_return(self, held: Callable[[], Sequence[Delivery]], paused_at: float) -> None:
         """Wait until `should_return`."""
@@ -94,17 +95,17 @@ class HeldDeliveries:
     async def _has_peer(self) -> bool | None:
         """Return whether the consumer has another live worker; None if that cannot be read."""
         with suppress(TimeoutError):
-            async with timeout_after(self._least_patience):
+            async with timeout_after(self._patience):
                 if workers := await self._parts.peers.read():
                     name = self._parts.name
                     return any(worker.is_alive and worker.name != name for worker in workers)
         return None
 
     async def protect(self, worker: object, held: Callable[[], Sequence[Delivery]]) -> None:
-        """Store the deliveries that are near a delivery limit; warn if that is not possible."""
+        """Store the deliveries that a limit may remove; warn if that is near and not possible."""
         may_store = self._options.mode == "direct" and not self._database.pause.current
         if may_store and isinstance(worker, KeyScheduler):
-            while await worker.offload_paused(self._store_if_at_risk):  # noqa: ASYNC110
+            while await worker.offload_paused(self._store_if_needed):  # noqa: ASYNC110
                 await asyncio.sleep(_REFILL)
         at_risk = [delivery for delivery in held() if _is_at_risk(delivery)]
         if at_risk and not self._has_warned:
@@ -117,14 +118,14 @@ class HeldDeliveries:
             )
             self._acks.observers.emit(warning(self._options.name, problem, _FIX))
 
-    async def _store_if_at_risk(self, deliveries: Sequence[Delivery]) -> bool:
+    async def _store_if_needed(self, deliveries: Sequence[Delivery]) -> bool:
         """Store all of them, so that none overtakes an earlier one of its key."""
         subscription = self._acks.subscription
         progressed = subscription.progressed
         is_stored = False
-        if any(map(_is_at_risk, deliveries)):
+        if any(map(_should_store, deliveries)):
             with suppress(TimeoutError):  # the outage may be the database's
-                async with timeout_after(self._least_patience):
+                async with timeout_after(self._patience):
                     is_stored = await self.store(deliveries)
         subscription.progressed = progressed  # the outage goes on
         return is_stored
