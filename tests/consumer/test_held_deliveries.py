@@ -1,7 +1,9 @@
 """What a paused consumer does with deliveries that its broker counts."""
 
+import asyncio
 from dataclasses import replace
 from datetime import timedelta
+from itertools import count
 
 import pytest
 
@@ -80,3 +82,24 @@ async def test_a_peer_gets_a_redelivered_message_that_is_far_from_its_limit(
     await simple.consume(*workers, until=lambda: simple.count(events.Committed))
 
     assert counts == [1, 2, 3]
+
+
+async def test_successes_of_other_keys_do_not_keep_a_message_from_a_peer(simple, counts):
+    def fail_for_ann(order, context):
+        if order.customer == "ann":
+            fail(order, context)
+
+    async def keep_publishing():
+        for number in count():
+            await simple.publish(OrderPlaced(f"customer-{number}", 1))
+            await asyncio.sleep(0.02)
+
+    simple.invoke = fail_for_ann
+    await simple.publish(OrderPlaced("ann", 1))
+    publishing = asyncio.create_task(keep_publishing())
+
+    workers = [simple.consumer(prefetch=10_000, **OPTIONS) for _ in range(2)]
+    await simple.consume(*workers, until=lambda: 2 in counts)
+    publishing.cancel()
+
+    assert simple.count(events.Committed) > 0

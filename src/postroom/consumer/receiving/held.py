@@ -23,6 +23,7 @@ from postroom.consumer.receiving.ordering import KeyScheduler
 
 _REFILL = 0.1
 """Seconds for the broker to refill the window after deliveries were stored."""
+_MAX_DOUBLINGS = 10
 _FIX = "end the pause, or have the queue's owner raise or remove its delivery limit"
 
 
@@ -57,14 +58,23 @@ class HeldDeliveries:
         self._patience = parts.options.lease.total_seconds() / 3
         """Seconds until a pause unsubscribes; they double with each delivery that is counted."""
         self._failing_since = self._now()
+        self._waiting_ids: set[str] = set()
+        """The messages that it held at the last failure."""
+        self._stores = 0
+        """How many pauses have stored deliveries since the last progress."""
         self._has_warned = False
         self.takeover_seconds = 0.0
         """How long to stay unsubscribed after the last handover, for a standby to notice it."""
 
-    def note_first_failure(self) -> None:
-        """Start the time of an outage, after the consumer has made progress."""
-        self._failing_since = self._now()
-        self._has_warned = False
+    def note_failure(self, held: Sequence[Delivery]) -> None:
+        """An outage lasts for as long as any message waits, also if others succeed meanwhile."""
+        ids = {delivery.message.id for delivery in held}
+        if self._waiting_ids.isdisjoint(ids):
+            self._failing_since = self._now()
+            self._has_warned = False
+        self._waiting_ids = ids
+        if self._acks.subscription.progressed:
+            self._stores = 0
 
     async def should_return(self, held: Sequence[Delivery], paused_at: float) -> bool:
         """Return whether the pause that began at this time should end the subscription now."""
@@ -73,7 +83,10 @@ class HeldDeliveries:
         if is_operator and not count:
             return True
         waited = self._now() - (paused_at if is_operator else self._failing_since)
-        if waited < self._patience * 2 ** max(count - 1, 0) or not all(map(may_return, held)):
+        # Or two paused workers would soon use up the deliveries, or store the whole queue.
+        doublings = count and count - 1 + (0 if is_operator else self._stores)
+        patience = self._patience * 2 ** min(doublings, _MAX_DOUBLINGS)
+        if waited < patience or not all(map(may_return, held)):
             return False
         if is_operator or not count:
             return True
@@ -105,8 +118,11 @@ class HeldDeliveries:
         """Store the deliveries that a limit may remove; warn if that is near and not possible."""
         may_store = self._options.mode == "direct" and not self._database.pause.current
         if may_store and isinstance(worker, KeyScheduler):
-            while await worker.offload_paused(self._store_if_needed):  # noqa: ASYNC110
+            stores = self._stores
+            while await worker.offload_paused(self._store_if_needed):
+                self._stores = stores + 1
                 await asyncio.sleep(_REFILL)
+            self._waiting_ids |= {delivery.message.id for delivery in held()}
         at_risk = [delivery for delivery in held() if _is_at_risk(delivery)]
         if at_risk and not self._has_warned:
             self._has_warned = True

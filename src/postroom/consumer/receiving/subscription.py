@@ -266,7 +266,7 @@ class Subscription:
             state.end(state.outage or _BY_OPERATOR)
 
         if state.outage is not None:
-            self._note_progress()
+            self._held.note_failure(held())
         if await self._held.should_return(held(), paused_at):
             state.end(state.outage or _BY_OPERATOR)
             return
@@ -333,19 +333,14 @@ class Subscription:
             except BrokerUnavailable as error:
                 self._state.end(error.reason)
 
-    def _note_progress(self) -> None:
-        """Start the backoff anew if a delivery has ended since the last pause."""
-        if self._state.progressed:
-            self._state.progressed = False
-            self._failures = 0
-            self._held.note_first_failure()
-
     async def _pause(self, error: str, stop: asyncio.Event) -> None:
         """Wait until the database can be used again.
 
         The broker and other services are not probed: the next delivery shows whether they are back.
         """
-        self._note_progress()
+        if self._state.progressed:
+            self._state.progressed = False
+            self._failures = 0
         self._paused = True
         shortest = timedelta(seconds=self._held.takeover_seconds)
         self._held.takeover_seconds = 0
