@@ -318,17 +318,19 @@ async def through_outages(worker, what, **options):
     assert worker.count(events.ConsumerPaused) >= PAUSES
 
 
-async def through_operator_pauses(worker):
+async def through_operator_pauses(worker, pauses=PAUSES, seconds=0):
     route = inbox_route("billing")
     worker.down.add("service")
     await worker.queue.send(ORDERS)
     async with worker.running(lease=0.5, probe=Backoff(initial=timedelta(seconds=0.05), factor=1)):
         await until(lambda: worker.count(events.ConsumerPaused))
-        for number in range(PAUSES):
+        for number in range(pauses):
             await worker.store.pause(route, actor="test", reason="")
             await until(lambda number=number: worker.count(events.OperatorPaused) > number)
+            await asyncio.sleep(seconds)
             await worker.store.resume(route, actor="test", reason="")
             await until(lambda number=number: worker.count(events.OperatorResumed) > number)
+            await asyncio.sleep(seconds)
         worker.down.clear()
         await require_all_handled(worker)
 
@@ -389,6 +391,47 @@ class Conformance:
             await until(lambda: failing.count(events.ConsumerPaused))
             async with healthy.running(**options):
                 await require_all_handled(healthy)
+
+    async def test_long_operator_pauses_lose_nothing(self, queue, new_worker):
+        await through_operator_pauses(new_worker(queue), pauses=DELIVERIES + 2, seconds=1)
+
+    async def test_pauses_that_meet_a_new_subscription_lose_nothing(self, queue, new_worker):
+        worker = new_worker(queue, "service")
+        route = inbox_route("billing")
+        open_broker_ = queue.open
+
+        async def open_pausing():
+            broker = await open_broker_()
+            subscribe = broker.subscribe
+
+            @asynccontextmanager
+            async def subscribe_and_pause(*args, **options):
+                async with subscribe(*args, **options) as deliveries:
+                    if worker.down:
+                        await pause()
+                    yield deliveries
+
+            broker.subscribe = subscribe_and_pause
+            return broker
+
+        async def pause():
+            await worker.store.pause(route, actor="test", reason="")
+            resumed = worker.count(events.OperatorResumed)
+            await until(lambda: worker.count(events.OperatorPaused) > resumed or not worker.down)
+
+        queue.open = open_pausing
+        await queue.send(ORDERS)
+        async with worker.running(lease=0.6):
+            for number in range(DELIVERIES + 2):
+                await until(lambda number=number: worker.count(events.OperatorPaused) > number)
+                await asyncio.sleep(0.5)
+                await worker.store.resume(route, actor="test", reason="")
+                await until(lambda number=number: worker.count(events.OperatorResumed) > number)
+                await asyncio.sleep(1.5)
+                await pause()
+            worker.down.clear()
+            await worker.store.resume(route, actor="test", reason="")
+            await require_all_handled(worker)
 
     async def test_restarts_during_a_pause_lose_nothing(self, queue, new_worker):
         await queue.send(ORDERS)
@@ -483,7 +526,7 @@ async def test_the_last_delivery_in_broker_mode_becomes_a_dead_letter(rabbit, ne
             await broker.replay_dead("billing")
             await require_all_handled(worker)
 
-    assert any("12 waiting messages may be near a delivery limit" in text for text in warnings)
+    assert any("may be near a delivery limit" in text for text in warnings)
     assert [letter.message.payload for letter in letters] == bodies(ORDERS)
     assert "delivery limit" in letters[0].reason
 

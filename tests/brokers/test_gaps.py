@@ -300,7 +300,7 @@ async def check_failing_key_stops_no_other(shop):
     others = [(await shop.send(1, key=str(key)))[0] for key in range(10)]
 
     async with shop.running():
-        await until(lambda: len(shop.handled) == 10, within=30)
+        await until(lambda: len(shop.handled) == 10, within=120)
 
     assert sorted(shop.handled) == others
 

@@ -272,6 +272,8 @@ class SimulatedBroker(FaultyBroker):
 class _Resizable:
     """Changes its prefetch in place, like the subscriptions of SQS and Service Bus."""
 
+    is_counted = True
+
     def __init__(self, subscription, deliveries):
         self._subscription = subscription
         self._deliveries = deliveries

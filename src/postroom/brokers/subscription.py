@@ -18,6 +18,8 @@ class BufferedSubscription(ABC, Generic[D]):
 
     def __init__(self) -> None:
         self.closed = False
+        self.is_counted = False
+        """Whether its deliveries may count towards a limit, also those that are on their way."""
         self._ready: list[D] = []
         self._in_flight: set[D] = set()
         self._changed = asyncio.Event()

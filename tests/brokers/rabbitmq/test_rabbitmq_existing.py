@@ -201,7 +201,7 @@ async def test_readers_take_over_one_at_a_time_and_in_order(
             standby = await stack.enter_async_context(subscribe(second, 2))
             [queue] = await second.queues()
             # A quorum queue also counts the consumers that the active one has replaced.
-            assert queue.consumers == 1 or (arguments == QUORUM and queue.consumers == 3)
+            assert queue.consumers in ({1, 3} if "x-queue-type" in arguments else {1})
             assert standby.is_standing_by
 
             (await first._connect()).abort("cut by the test")

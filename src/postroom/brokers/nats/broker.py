@@ -622,6 +622,7 @@ class NatsBroker:
                 lease=lease,
                 is_abandoned=ActivityMonitor(client.api, parts, group, lease).is_abandoned,
             )
+        subscription.is_counted = consumers[0]["config"].get("max_deliver", 0) > 0
         self._subscriptions[subscription] = name
         try:
             async with self._watching_gaps(parts, group):

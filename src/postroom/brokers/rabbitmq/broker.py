@@ -546,7 +546,9 @@ class RabbitmqBroker:
                 prefetch_record=partial(self._prefetch_record, group),
             )
         )
-        subscription.limit = await self._inspector.queue_limit(group)
+        limit = subscription.limit = await self._inspector.queue_limit(group)
+        may_be_quorum = kind is ForeignSubscription or self._names.queue_type == "quorum"
+        subscription.is_counted = limit.is_counted if limit else may_be_quorum
         self._groups.add(group)
         self._subscriptions.add(subscription)
         try:

@@ -56,6 +56,7 @@ class _Partition(Subscription):
         self.handover: asyncio.Task[None] | None = None
         self._owner = owner
         self.limit = owner.limit
+        self.is_counted = owner.is_counted
         self._changed = owner.changed
         self._copying = 0
 

@@ -312,15 +312,9 @@ class RabbitmqDelivery:
     @property
     def delivery_count(self) -> int | None:
         """How often a quorum queue has delivered it; None in a classic queue, without limits."""
-        limit = self._subscription.limit
         requeues = self.requeues(self._subscription.version)
-        if limit is not None:
-            is_counted = limit.is_counted
-        elif self._subscription.is_foreign:
-            is_counted = requeues > 0 or not self._content.redelivered
-        else:
-            is_counted = self._subscription.names.queue_type == "quorum"
-        return requeues + 1 if is_counted else None
+        is_classic = self._content.redelivered and not requeues
+        return requeues + 1 if self._subscription.is_counted and not is_classic else None
 
     @property
     def delivery_limit(self) -> int | None:

@@ -55,6 +55,7 @@ class Subscription(BufferedSubscription[ServiceBusDelivery]):
         self._sources = sources
         self._redeliveries = redeliveries
         self._delivery_limits = delivery_limits
+        self.is_counted = not max_sessions
         self.prefetch = prefetch
         self._max_sessions = max_sessions
         self._partitions = partitions

@@ -131,6 +131,10 @@ class Client:
         self.receive_limits[name] = _max_receive_count(attributes)
         return attributes
 
+    def has_receive_limit(self, name: str) -> bool:
+        """Return False only for a queue that is known to have no redrive policy."""
+        return name not in self.receive_limits or self.receive_limits[name] is not None
+
     async def require_queue(self, source: Source) -> str:
         """Return the URL of a source's queue. Raises NotFound if it is known to be missing."""
         if not source.foreign:

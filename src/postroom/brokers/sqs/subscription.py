@@ -74,6 +74,7 @@ class Subscription(BufferedSubscription["SqsDelivery"]):
         for source, url in zip(sources, urls, strict=True):
             visibility = client.options.visibility_timeout
             self.receivers[source] = Receiver(client, url, visibility, self._drop_lost)
+            self.is_counted |= client.has_receive_limit(source.address)
 
     async def leave(self) -> None:
         """Release all unsettled messages; idempotent."""
@@ -249,8 +250,8 @@ class SqsDelivery:
     @property
     def delivery_count(self) -> int | None:
         """How often it was received; None if its queue is known to have no redrive policy."""
-        is_known = self._group.source.address in self._subscription.client.receive_limits
-        return None if is_known and self.delivery_limit is None else self._received.receive_count
+        is_counted = self._subscription.client.has_receive_limit(self._group.source.address)
+        return self._received.receive_count if is_counted else None
 
     @property
     def delivery_limit(self) -> int | None:

@@ -58,6 +58,8 @@ class HeldDeliveries:
         self._patience = parts.options.lease.total_seconds() / 3
         """Seconds until a pause unsubscribes; they double with each delivery that is counted."""
         self._failing_since = self._now()
+        self._unseen_until = 0.0
+        """Until when counted deliveries may be on their way to a new subscription."""
         self._waiting_ids: set[str] = set()
         """The messages that it held at the last failure."""
         self._stores = 0
@@ -65,6 +67,12 @@ class HeldDeliveries:
         self._has_warned = False
         self.takeover_seconds = 0.0
         """How long to stay unsubscribed after the last handover, for a standby to notice it."""
+
+    def note_subscribed(self, deliveries: object) -> bool:
+        """Return whether unsubscribing at once could cost messages a delivery."""
+        is_counted: bool = getattr(deliveries, "is_counted", False)  # see `Counted`
+        self._unseen_until = self._now() + self._patience if is_counted else 0
+        return is_counted
 
     def note_failure(self, held: Sequence[Delivery]) -> None:
         """An outage lasts for as long as any message waits, also if others succeed meanwhile."""
@@ -81,7 +89,7 @@ class HeldDeliveries:
         count = max((delivery_count(delivery) or 0 for delivery in held), default=0)
         is_operator = self._database.pause.current is not None
         if is_operator and not count:
-            return True
+            return self._now() >= self._unseen_until
         waited = self._now() - (paused_at if is_operator else self._failing_since)
         # Or two paused workers would soon use up the deliveries, or store the whole queue.
         doublings = count and count - 1 + (0 if is_operator else self._stores)

@@ -162,10 +162,13 @@ class Subscription:
         async with subscription as deliveries:
             self._report_subscribed(warnings)
             self._report_recovery()
-            if self._operator_pause.current:  # since the broker was asked
+            is_counted = self._held.note_subscribed(deliveries)
+            if self._operator_pause.current and not is_counted:  # since the broker was asked
                 self._state.end(_BY_OPERATOR)
                 return
             worker = self._worker()
+            if self._operator_pause.current:
+                await worker.pause()
             watching = asyncio.create_task(self._watch(worker))
             binding = asyncio.create_task(self._keep_bound(checks))
             self._running.deliveries = deliveries
