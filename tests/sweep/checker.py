@@ -408,10 +408,10 @@ class _ConsumerRules:
 
     def returns(self):
         for name, label, count, at in self._journal.returns:
-            # One tenant's consumers can be restarted within a process.
-            is_restart = _is_disturbed(self._journal, at - LEASE, at + LEASE, {"kill"})
+            # A refusal at the start stops a process, or one tenant's consumers, without a signal.
+            is_ending = _is_disturbed(self._journal, at - 1, at + 2 * LEASE, {"kill"})
             is_late = count * 2 >= self._plan.delivery_limit
-            if name == self._name and is_late and not (is_restart and self._plan.tenants[0]):
+            if name == self._name and is_late and not is_ending:
                 yield f"delivery spent on waiting: {label} in {name} at {at:.1f} s"
 
     def reports(self):

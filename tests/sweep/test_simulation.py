@@ -19,8 +19,8 @@ from tests.sweep.planted import BUGS, SOURCE
 from tests.sweep.simulate import shrink
 from tests.sweep.test_sweep import DATABASES
 
-FIXED_SEEDS = (range(1, 12), range(12, 17), range(34, 45))
-FURTHER_SEEDS = range(17, 34)
+FIXED_SEEDS = (range(5, 12), range(12, 17), range(36, 45))
+FURTHER_SEEDS = (range(1, 5), range(17, 36))
 """They run in `make soak`, and add no action to those of the fixed seeds."""
 SHRUNK_BUGS = (
     "relay-deletes-before-publishing",
@@ -71,7 +71,7 @@ def run(module, *arguments, code=0, **environment):
 @pytest.mark.timeout(600)
 @pytest.mark.parametrize(
     "seeds",
-    [*FIXED_SEEDS, pytest.param(FURTHER_SEEDS, marks=pytest.mark.soak)],
+    [*FIXED_SEEDS, *(pytest.param(seeds, marks=pytest.mark.soak) for seeds in FURTHER_SEEDS)],
     ids=lambda seeds: f"{seeds[0]}-{seeds[-1]}",
 )
 def test_fixed_seeds(seeds):
@@ -188,8 +188,9 @@ def test_the_fixed_seeds_use_every_feature():
     plans, histories = zip(*map(history.generate, chain(*FIXED_SEEDS)), strict=True)
     tasks = [plan.tasks for plan in plans if plan.tasks]
     actions = {step.action for steps in histories for step in steps}
+    further = (history.generate(seed)[1] for seed in chain(*FURTHER_SEEDS))
 
-    assert actions >= {step.action for seed in FURTHER_SEEDS for step in history.generate(seed)[1]}
+    assert actions >= {step.action for steps in further for step in steps}
     assert any(plan.unique and plan.sensitive and plan.tasks for plan in plans)
     assert any(plan.delivery_limit for plan in plans)
     assert any(plan.foreign and plan.tasks for plan in plans)
