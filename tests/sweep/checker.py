@@ -277,7 +277,10 @@ class _TickRules:
                 yield f"wrong skip: the stored tick of {tick:.0f} s at {at:.1f} s"
             began = min((run.began for run in self._runs[tick]), default=math.inf)
             has_crashed = any(began <= crashed <= at for _, crashed in self._journal.crashes)
-            if began < at and not (has_crashed or _is_disturbed(self._journal, began, at)):
+            # A run that ends in an outage counts as no attempt.
+            is_outage = any(began <= reported <= at for reported in self._journal.reported_outages)
+            is_excused = has_crashed or is_outage or _is_disturbed(self._journal, began, at)
+            if began < at and not is_excused:
                 yield f"wrong skip: the tick of {tick:.0f} s, which has started"
 
     def starts(self):
