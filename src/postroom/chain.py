@@ -103,6 +103,12 @@ def without_reserved_labels(headers: Mapping[str, str]) -> dict[str, str]:
     return {name: text for name, text in headers.items() if name not in labels}
 
 
+def has_cause_with_empty_key() -> bool:
+    """Return whether the handled message has an empty key, which `put` otherwise refuses."""
+    cause = _cause.get()
+    return cause is not None and cause.key == ""
+
+
 def _inherited_headers(identity: str, cause_headers: Mapping[str, str]) -> dict[str, str]:
     """Return the headers derived from the cause: its id and correlation id."""
     headers = {}
