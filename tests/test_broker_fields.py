@@ -11,7 +11,7 @@ from postroom import Message, Postroom, Route, Settings
 from postroom.broker_fields import BrokerFields
 from postroom.chain import caused_by
 from postroom.codecs import encode
-from postroom.codecs.wire_fields import key_text
+from postroom.codecs.keys import key_text
 from postroom.errors import InvalidMessage, SettingsError
 from postroom.message import FIELDS
 
@@ -138,7 +138,7 @@ def test_none_with_a_type_name_is_still_json():
 def received_tombstone():
     fields = BrokerFields(key=b"\xff", tombstone=True, properties={"x": 1}, is_received=True)
     headers = {FIELDS: fields.to_header()}
-    return Message(type="t", payload=b"", key=key_text(b"\xff"), headers=headers)
+    return Message(type="t", payload=b"", key=key_text(b"\xff", "put"), headers=headers)
 
 
 def test_a_forwarded_message_keeps_what_the_next_broker_can_carry():

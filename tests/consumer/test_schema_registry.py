@@ -15,7 +15,7 @@ from postroom.broker import Sample
 from postroom.codecs import decode, encode
 from postroom.codecs.blocking import in_thread
 from postroom.codecs.encoding import normalized
-from postroom.codecs.wire_fields import key_text
+from postroom.codecs.keys import key_text
 from postroom.connections import run, sqlite3_transactions
 from postroom.consumer.receiving.identifier import Identifier
 from postroom.errors import CodecUnavailable, InvalidMessage, Undecodable
@@ -29,7 +29,7 @@ from tests.support.avro_orders import ORDER, order_class
 def as_received(sent):
     """Return the message with only the key that Kafka has."""
     key = sent.broker_fields.key
-    return replace(sent, topic=sent.type, key=key and key_text(key))
+    return replace(sent, topic=sent.type, key=key and key_text(key, "put"))
 
 
 def consumer_of(billing, order, *, transaction=True, **options):

@@ -1,13 +1,12 @@
 """Encode and decode with the codec that a class names."""
 
-import json
 import sys
 from collections.abc import Callable, Sequence
-from typing import Any
+from contextlib import suppress
 
 from postroom.codecs.blocking import outage_in
-from postroom.codecs.serializers import to_library_json, to_readable_json
-from postroom.codecs.validation import MAX_KEY_BYTES, fit_text
+from postroom.codecs.keys import key_text
+from postroom.codecs.serializers import to_library_json
 from postroom.errors import InvalidMessage, Undecodable, UnknownType
 from postroom.message import Codec, Message, is_sensitive
 
@@ -28,23 +27,40 @@ def encode_payload(codec: Codec, event: object, draft: Message) -> bytes:
     return _encoded(codec, write, draft, "payload")
 
 
-def encode_key(codec: Codec, key: object, draft: Message) -> bytes | None:
-    """Return the record's key, if the codec has a format for it. Raises like `encode_payload`."""
-    encode = codec.encode_key
-    if encode is None or key is None or isinstance(key, bytes):
-        return None
-    return _encoded(codec, lambda: encode(key, draft), draft, "key")
+def encode_key(codec: Codec, key: object, draft: Message, *, is_field: bool) -> tuple[str, bytes]:
+    """Return the ordering key and the record's key. Raises like `encode_payload`.
 
-
-def text_of_given_key(codec: Codec, data: bytes, draft: Message) -> str:
-    """Return the ordering key that a put of the decoded key has, so that both share one order."""
+    Bytes are a key that is serialized already, unless the codec's keys are bytes themselves.
+    """
+    text = key_text(key, "codec")
+    if not isinstance(key, bytes):
+        return text, _serialized(codec, key, draft)
+    with suppress(InvalidMessage, ValueError):
+        record_key = _serialized(codec, key, draft)
+        is_key = codec.decode_key is None or decode_key([codec], record_key, draft) == text
+        if is_key and (is_field or not _is_serialized(codec, key, draft)):
+            return text, record_key
     try:
-        return decode_key([codec], data, draft)
+        # The text that a put of the decoded key has, so that both share one order.
+        return decode_key([codec], key, draft), key
     except ValueError as error:
         raise InvalidMessage(
             f"the codec of {draft.type} cannot decode the given key ({error}); pass the key itself "
             "instead of its bytes"
         ) from None
+
+
+def _serialized(codec: Codec, key: object, draft: Message) -> bytes:
+    return _encoded(codec, lambda: codec.encode_key and codec.encode_key(key, draft), draft, "key")
+
+
+def _is_serialized(codec: Codec, data: bytes, draft: Message) -> bool:
+    """Return whether a codec for keys of the type bytes may have written the data."""
+    with suppress(InvalidMessage, ValueError, Undecodable, UnknownType):
+        key = codec.decode_key and _decoded(codec, codec.decode_key, data, draft)
+        # A deserializer ignores bytes after the key, and the schema id may be an older one.
+        return key is not None and len(_serialized(codec, key, draft)) == len(data)
+    return False
 
 
 def _encoded(codec: Codec, write: Callable[[], object], draft: Message, part: str) -> bytes:
@@ -87,7 +103,7 @@ def decode_key(codecs: Sequence[Codec], data: bytes, message: Message) -> str:
             failure = ValueError(str(error))
         else:
             if key is not None:
-                return ordering_key(key)
+                return key_text(key, "codec")
     raise failure
 
 
@@ -101,14 +117,3 @@ def _decoded(codec: Codec, decode: Callable[..., object], *arguments: object) ->
         if codec.blocking and (outage := outage_in(error, handled)):
             raise outage from error
         raise ValueError(f"{type(error).__name__}: {error}") from error
-
-
-def ordering_key(key: Any) -> str:
-    """Return a key as text: a record as its only field, or else as JSON with sorted names."""
-    if not isinstance(key, str):
-        key = json.loads(to_readable_json(key))
-    while isinstance(key, dict) and len(key) == 1:
-        [key] = key.values()
-    if not isinstance(key, str) or not key:
-        key = json.dumps(key, sort_keys=True, separators=(",", ":"), ensure_ascii=False)
-    return fit_text(str.__str__(key), MAX_KEY_BYTES)

@@ -6,7 +6,6 @@ from contextlib import suppress
 from datetime import date, datetime, time, timedelta
 from decimal import Decimal
 from typing import Any, TypeVar, cast
-from uuid import UUID
 
 import msgspec
 
@@ -19,6 +18,7 @@ from postroom.codecs.foreign import (
     plain_json,
     without_rounding,
 )
+from postroom.codecs.keys import key_text
 from postroom.codecs.revisions import (
     REVISION,
     has_revisions,
@@ -191,11 +191,11 @@ class Body:
                 value = None if self.codec is None else _field_or_none(value, name)
         if value is None or type(value) is str:
             return value
-        if isinstance(value, bytes):
-            return value.hex()
-        if type(value) is not int and not isinstance(value, UUID | Decimal | date | float):
-            raise Undecodable(f"{path} is a {type(value).__name__}, not a string or a number")
-        return str(value)
+        try:
+            return key_text(value, "body")
+        except TypeError:
+            kind = type(value).__name__
+            raise Undecodable(f"{path} is a {kind}, not a string or a number") from None
 
     def _parse(self) -> object:
         if self.codec is not None:

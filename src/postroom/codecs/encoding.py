@@ -14,6 +14,7 @@ from postroom._internal.derived_ids import BatchIds, DerivedIds
 from postroom._internal.durations import Duration
 from postroom._internal.fast_init import draft_of
 from postroom.chain import without_reserved_labels
+from postroom.codecs.keys import key_text
 from postroom.codecs.revisions import REVISION
 from postroom.codecs.roundtrip import payload_of
 from postroom.codecs.serializers import codec_of, field_value
@@ -45,8 +46,8 @@ class PutOptions(TypedDict, total=False):
     id: str | UUID | int | None
     """The message id, in place of a new one; it must be unique across all senders."""
     key: Any
-    """The ordering key, in place of the type's key field: a str, UUID, int or bytes, or whatever
-    the key codec of its class takes."""
+    """The ordering key, in place of the type's key field: a str, UUID, int, enum, date or bytes,
+    or whatever the key codec of its class takes."""
     version: int | None
     """The aggregate's version; overrides the version field declared by the type."""
     headers: Mapping[str, Any] | None
@@ -112,7 +113,7 @@ def encode_to(
     message.headers = _headers(options.get("headers"), declared)
     message.payload = b"" if codec is not None else _json_of(event, cls, message.headers)
     message.content_type = "application/json" if codec is None else codec.content_type
-    message.key = key if key is None or type(key) is str else _key(key, codec)
+    message.key = key if key is None or (codec is None and type(key) is str) else _key(key, codec)
     message.version = version
     message.topic = options.get("topic") or declared.topic or topic_of(declared.name)
     message.deliver_at = options.get("deliver_at")
@@ -128,7 +129,9 @@ def encode_to(
             content = _content(event, encoded.payload, codec) if ids.by_content else b""
             identity = encoded.type, encoded.topic, encoded.key
             encoded = replace(encoded, id=ids.next_id(identity, content))
-    return encoded if codec is None else _with_codec(encoded, codec, event, key)
+    if codec is None:
+        return encoded
+    return _with_codec(encoded, codec, event, key, is_field=options.get("key") is None)
 
 
 def _content(event: object, payload: bytes, codec: Codec | None) -> bytes:
@@ -174,14 +177,16 @@ def _json_of(event: object, cls: Any, headers: Mapping[str, str]) -> bytes | Non
     return _sensitive_payload_of(event, cls) if SENSITIVE in headers else payload_of(event, cls)
 
 
-def _with_codec(message: Message, codec: Codec, event: object, key: object) -> Message:
+def _with_codec(
+    message: Message, codec: Codec, event: object, key: object, *, is_field: bool
+) -> Message:
     from postroom.codecs import custom  # noqa: PLC0415 - most classes have no codec
 
     draft: Any = replace(message, topic=message.topic or message.type, headers={**message.headers})
-    record_key = custom.encode_key(codec, key, draft)
-    if isinstance(key, bytes) and codec.encode_key is not None:
-        record_key = key
-        draft = replace(draft, key=custom.text_of_given_key(codec, key, draft))
+    record_key = None
+    if key is not None and codec.encode_key is not None:
+        text, record_key = custom.encode_key(codec, key, draft, is_field=is_field)
+        draft = replace(draft, key=text)
     payload = None if event is None else custom.encode_payload(codec, event, draft)
     headers = MappingProxyType(draft.headers)
     message = replace(draft, topic=message.topic, payload=payload, headers=headers)
@@ -195,9 +200,7 @@ def _key(value: object, codec: Codec | None) -> str | bytes:
         return value
     if codec is None or codec.encode_key is None:
         return _text("key", value)
-    from postroom.codecs.custom import ordering_key  # noqa: PLC0415 - most classes have no codec
-
-    return ordering_key(value)
+    return key_text(value, "codec")
 
 
 def may_block(events: Iterable[object], options: PutOptions) -> bool:
@@ -216,7 +219,7 @@ def normalized(
 ) -> Message:
     """Return the message with whatever its own fields cannot hold in `broker_fields`."""
     given: Any = message
-    has_binary_key = record_key is not None or isinstance(given.key, bytes)
+    has_binary_key = record_key is not None or isinstance(given.key, bytes) or given.key == ""
     has_fields = has_binary_key or properties is not None or given.payload is None
     if not has_fields and (not given.headers or _are_plain(given.headers)):
         return message
@@ -313,13 +316,13 @@ def _field(event: object, name: str) -> Any:
 
 
 def _text(option: str, value: object) -> str:
-    if isinstance(value, str):  # convert an enum member to the plain str that drivers expect
-        return str.__str__(value)
-    if isinstance(value, UUID) or (isinstance(value, int) and not isinstance(value, bool)):
-        try:
-            return str(value)
-        except ValueError as error:  # exceeds Python's digit limit for int to str conversion
-            raise InvalidMessage(f"{option}: {error}") from error
+    try:
+        if not isinstance(value, bytes):  # only a key may be binary
+            return key_text(value, "put")
+    except ValueError as error:  # exceeds Python's digit limit for int to str conversion
+        raise InvalidMessage(f"{option}: {error}") from error
+    except TypeError:
+        pass
     raise InvalidMessage(f"{option} must be a string, a UUID or an int, not {type(value).__name__}")
 
 

@@ -7,7 +7,9 @@ from datetime import datetime
 from typing import Any
 
 from postroom.broker_fields import BrokerFields
-from postroom.codecs.validation import MAX_KEY_BYTES, check_header_name, fit_text
+from postroom.chain import has_cause_with_empty_key
+from postroom.codecs.keys import key_text
+from postroom.codecs.validation import check_header_name
 from postroom.errors import InvalidMessage
 from postroom.message import FIELDS, Message
 
@@ -24,11 +26,14 @@ def with_stored_fields(
     decoded_key = None if record_key is None else key
     if isinstance(key, bytes):
         record_key = key
-        key = key_text(key)
+        key = key_text(key, "put")
     if record_key is not None and record_key == str(key).encode(errors="replace"):
         record_key = None
     headers, typed_headers = _split_headers(given.headers or {})
     earlier = BrokerFields.from_header(headers.pop(FIELDS, "{}"))
+    if key == "" and has_cause_with_empty_key():
+        key = key_text(b"", "put")
+        earlier = replace(earlier, key=b"", decoded_key=None, is_received=True)
     for name in earlier.headers.keys() & headers.keys():
         headers[name] = headers[name].replace("\0", "\\x00")  # a driver leaves NUL in the text
     message = replace(message, key=key, payload=b"" if given.payload is None else given.payload)
@@ -54,11 +59,6 @@ def header_types_of(stored: str) -> str:
     """Return the part of another message's fields that belongs to its copied headers."""
     headers = BrokerFields.from_header(stored).headers
     return BrokerFields(headers=headers, is_received=True).to_header()
-
-
-def key_text(key: bytes) -> str:
-    """Return the ordering key of a binary key, as a consumer stores it."""
-    return fit_text(key.decode("utf-8", "backslashreplace"), MAX_KEY_BYTES) or "b''"
 
 
 def _split_headers(given: Mapping[str, Any]) -> tuple[dict[str, str], dict[str, Any]]:
@@ -99,7 +99,7 @@ def _unchanged_part(fields: BrokerFields, message: Message) -> BrokerFields:
         if _is_text_of(message.headers.get(name), name, value)
     }
     key = fields.key
-    has_same_key = key is not None and message.key == (fields.decoded_key or key_text(key))
+    has_same_key = key is not None and message.key == (fields.decoded_key or key_text(key, "put"))
     return replace(
         fields,
         key=key if has_same_key else None,
