@@ -18,7 +18,6 @@ from postroom.codecs.foreign import (
     plain_json,
     without_rounding,
 )
-from postroom.codecs.keys import key_text
 from postroom.codecs.revisions import (
     REVISION,
     has_revisions,
@@ -191,6 +190,8 @@ class Body:
                 value = None if self.codec is None else _field_or_none(value, name)
         if value is None or type(value) is str:
             return value
+        from postroom.codecs.keys import key_text  # noqa: PLC0415 - most are plain text
+
         try:
             return key_text(value, "body")
         except TypeError:

@@ -14,7 +14,6 @@ from postroom._internal.derived_ids import BatchIds, DerivedIds
 from postroom._internal.durations import Duration
 from postroom._internal.fast_init import draft_of
 from postroom.chain import without_reserved_labels
-from postroom.codecs.keys import key_text
 from postroom.codecs.revisions import REVISION
 from postroom.codecs.roundtrip import payload_of
 from postroom.codecs.serializers import codec_of, field_value
@@ -200,6 +199,8 @@ def _key(value: object, codec: Codec | None) -> str | bytes:
         return value
     if codec is None or codec.encode_key is None:
         return _text("key", value)
+    from postroom.codecs.keys import key_text  # noqa: PLC0415 - most keys are plain text
+
     return key_text(value, "codec")
 
 
@@ -316,6 +317,10 @@ def _field(event: object, name: str) -> Any:
 
 
 def _text(option: str, value: object) -> str:
+    if type(value) is str:
+        return value
+    from postroom.codecs.keys import key_text  # noqa: PLC0415 - most keys are plain text
+
     try:
         if not isinstance(value, bytes):  # only a key may be binary
             return key_text(value, "put")
