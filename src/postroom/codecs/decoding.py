@@ -1,7 +1,8 @@
 """Decode messages into events, upcasting older revisions to the current class."""
 
+import json
 import re
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from datetime import date, datetime, time, timedelta
 from decimal import Decimal
@@ -13,9 +14,12 @@ from postroom.codecs.errors import JSON_ERRORS
 from postroom.codecs.foreign import (
     MAX_DECOMPRESSED,
     NEAR_NEXT_SECOND,
+    SURROGATE,
     candidates,
     may_be_json,
     plain_json,
+    takes_envelope,
+    without_lone_surrogates,
     without_rounding,
 )
 from postroom.codecs.revisions import (
@@ -28,20 +32,18 @@ from postroom.codecs.revisions import (
 from postroom.codecs.serializers import codec_of, field_value, from_data, reader, to_json
 from postroom.errors import Undecodable, UnknownType
 from postroom.message import Codec, Message, is_sensitive
+from postroom.route import task_name
 
 T = TypeVar("T")
+_Revisions = tuple[int, int]
+"""The revision of the message, and that of its class."""
 
 JSON = "application/json"
 TEXT_FIELDS = "application/json; values=text"
 """A JSON object made from fields that can only hold text, so that `"7"` may be an int."""
-_SURROGATE = re.compile(rb"\\u[dD][89a-fA-F]")
-_ESCAPES = re.compile(
-    rb"""\\(?:
-        \\                                            # a backslash, which starts no escape
-        | ud[89ab][0-9a-f]{2} \\ud[c-f][0-9a-f]{2}    # a surrogate pair
-        | (?P<lone> ud[89a-f][0-9a-f]{2} )
-    )""",
-    re.IGNORECASE | re.VERBOSE,
+_OTHER_WAYS = (
+    "; unless the message is malformed, change the field's type, give the class a codec, or "
+    "handle it with into=bytes"
 )
 _plain_data = msgspec.json.Decoder(float_hook=str).decode
 """Keeps every digit of a number."""
@@ -68,28 +70,56 @@ def decode(message: Message, cls: type[T], *, max_bytes: int = MAX_DECOMPRESSED)
         )
     received = revision_of(message) if REVISION in message.headers else 1
     known = 1
-
-    def read(payload: bytes) -> T:
-        if received < known:
-            data = upcast_data(reader(Any)(payload), message, cls, since=received, until=known)
-            payload = to_json(data)
-        if NEAR_NEXT_SECOND in payload:
-            payload = without_rounding(payload, cls)
-        parse = reader(kind, strict=False) if message.content_type == TEXT_FIELDS else reader(kind)
-        return cast("T", parse(payload))
-
     try:
         if has_revisions(kind):
             known = known_revision(message, cls)
+        revisions = received, known
         if codec is not None and (codec.decode is not None or not codec.is_json):
-            return _read_with_codec(codec, message, cls, read, range(received, known))
+            return _read_with_codec(codec, message, cls, revisions)
         payload = message.payload
         is_plain = payload.startswith((b'{"', b"{}")) and payload.isascii()
-        if is_plain and message.content_type == JSON and not _SURROGATE.search(payload):
-            return read(payload)  # nothing to convert, as in most messages that Postroom puts
-        return _read_converted(message, cls, max_bytes, read)
+        if is_plain and message.content_type == JSON and not SURROGATE.search(payload):
+            return _read(payload, message, cls, revisions)  # as most messages that Postroom puts
+        return _read_foreign(message, cls, revisions, max_bytes)
     except JSON_ERRORS as error:
         raise _failure(message, cls, error, received, known) from error
+
+
+def _read(
+    payload: bytes, message: Message, cls: type[T], revisions: _Revisions, *, exact: bool = False
+) -> T:
+    """Read plain JSON. Unless `exact`, what does not fit the class is unwrapped or converted."""
+    kind: Any = cls
+    received, known = revisions
+    document = payload if received >= known else None
+    try:
+        if document is None:
+            data = upcast_data(reader(Any)(payload), message, cls, since=received, until=known)
+            document = to_json(data)
+        if NEAR_NEXT_SECOND in document:
+            document = without_rounding(document, cls)
+        parse = reader(kind, strict=False) if message.content_type == TEXT_FIELDS else reader(kind)
+        return cast("T", parse(document))
+    except JSON_ERRORS:
+        # A later revision waits for a worker that knows it.
+        if exact or received > known or message.content_type == TEXT_FIELDS:
+            raise
+        if (cloudevent := _cloudevent_for(cls, payload)) is not None:
+            return _read(cloudevent.payload, message, cls, revisions)
+        from postroom.codecs.conversions import read_converted  # noqa: PLC0415 - rarely needed
+
+        if document is None or (event := read_converted(document, cls)) is None:
+            raise
+        return cast("T", event)
+
+
+def _cloudevent_for(cls: type, payload: bytes) -> Message | None:
+    """Return the event in a CloudEvent's envelope, unless the class describes the envelope."""
+    if b'"specversion"' not in payload or takes_envelope(cls, "specversion", "data", "data_base64"):
+        return None
+    from postroom.codecs.envelope import unlabelled_event  # noqa: PLC0415 - rarely needed
+
+    return unlabelled_event(Message(type="", payload=payload))
 
 
 def _failure(
@@ -101,12 +131,12 @@ def _failure(
             f"{message.type} has revision {received}, but {cls.__qualname__} has revision "
             f"{known}: {detail}"
         )
-    return Undecodable(f"{message.type} as {cls.__qualname__}: {detail}")
+    names_fix = re.search(r"\b(as bytes|into=|codec|handler)", str(detail))
+    fix = "" if names_fix or codec_of(cast("Any", cls)) or task_name(message.type) else _OTHER_WAYS
+    return Undecodable(f"{message.type} as {cls.__qualname__}: {detail}{fix}")
 
 
-def _read_with_codec(
-    codec: Codec, message: Message, cls: type[T], read: Callable[[bytes], T], upcasts: range
-) -> T:
+def _read_with_codec(codec: Codec, message: Message, cls: type[T], revisions: _Revisions) -> T:
     """Convert what the codec returns to the class."""
     from postroom.codecs.custom import decode_payload  # noqa: PLC0415 - most classes have none
 
@@ -114,12 +144,11 @@ def _read_with_codec(
     if cls in type(result).__mro__:
         return cast("T", result)
     if isinstance(result, str):
-        return read(result.encode())
-    if isinstance(result, bytes):
-        return read(result)
-    if codec.is_json:
-        return read(to_json(result))
-    data = upcast_data(result, message, cls, since=upcasts.start, until=upcasts.stop)
+        result = result.encode()
+    if isinstance(result, bytes) or codec.is_json:
+        payload = result if isinstance(result, bytes) else to_json(result)
+        return _read(payload, message, cls, revisions)
+    data = upcast_data(result, message, cls, since=revisions[0], until=revisions[1])
     try:
         return cast("T", from_data(data, cls))
     except JSON_ERRORS:
@@ -127,10 +156,15 @@ def _read_with_codec(
         with suppress(*JSON_ERRORS):
             kept = bytes, date, datetime, time, timedelta, Decimal
             return cast("T", from_data(msgspec.to_builtins(data, builtin_types=kept), cls))
+        from postroom.codecs.conversions import from_converted  # noqa: PLC0415 - rarely needed
+
+        with suppress(*JSON_ERRORS):  # JSON Schema allows 3.0 for an integer
+            if (event := from_converted(data, cls)) is not None:
+                return cast("T", event)
         raise
 
 
-def _read_converted(message: Message, cls: type, max_bytes: int, read: Callable[[bytes], T]) -> T:
+def _read_foreign(message: Message, cls: type[T], revisions: _Revisions, max_bytes: int) -> T:
     """Convert another system's payload to plain JSON, and read it or the event inside it."""
     document = without_lone_surrogates(plain_json(message, max_bytes))
     first, *others = candidates(document, message.content_type, cls)
@@ -139,23 +173,11 @@ def _read_converted(message: Message, cls: type, max_bytes: int, read: Callable[
             "the payload is empty, as in a Kafka tombstone; handle it with into=bytes, or by its "
             "type name without `into`"
         )
-    try:
-        return read(first)
-    except JSON_ERRORS:
-        for other in others:
-            with suppress(*JSON_ERRORS):
-                return read(other)
-        raise
-
-
-def without_lone_surrogates(document: bytes) -> bytes:
-    """Replace each half of a surrogate pair with U+FFFD, as left by a sender that cut an emoji.
-
-    JSON allows such an escape, but UTF-8 cannot hold it, so parsers and databases refuse it.
-    """
-    if not _SURROGATE.search(document):
-        return document
-    return _ESCAPES.sub(lambda escape: rb"\ufffd" if escape["lone"] else escape[0], document)
+    # Only the likeliest is converted: a class with defaults would fit the other one too.
+    for candidate in (first, *others) if others else ():
+        with suppress(*JSON_ERRORS):
+            return _read(candidate, message, cls, revisions, exact=True)
+    return _read(first, message, cls, revisions)
 
 
 class Body:
@@ -203,11 +225,21 @@ class Body:
             from postroom.codecs.custom import decode_payload  # noqa: PLC0415 - rarely needed
 
             result = decode_payload(self.codec, self._message)
-            return _plain_data(result) if isinstance(result, str | bytes) else result
+            return _body_data(result) if isinstance(result, str | bytes) else result
         try:
-            return _plain_data(without_lone_surrogates(plain_json(self._message, self._max_bytes)))
+            return _body_data(without_lone_surrogates(plain_json(self._message, self._max_bytes)))
         except JSON_ERRORS as error:
             raise Undecodable(f"the body is not JSON ({error})") from None
+
+
+def _body_data(document: str | bytes) -> object:
+    try:
+        return _plain_data(document)
+    except msgspec.DecodeError:
+        with suppress(*JSON_ERRORS):  # NaN and Infinity identify nothing, so they count as null
+            text = document if isinstance(document, str) else document.decode()
+            return json.loads(text, parse_float=str, parse_constant=lambda _: None)
+        raise
 
 
 def _field_or_none(event: object, name: str) -> object:

@@ -6,19 +6,21 @@ The result is the same message as in binary mode, where the attributes are heade
 import json
 import re
 from dataclasses import replace
+from uuid import uuid4
 
 import msgspec
 
-from postroom._internal.cloudevents import understood
-from postroom.codecs.decoding import without_lone_surrogates
+from postroom._internal.cloudevents import SPECVERSION, understood
 from postroom.codecs.errors import JSON_ERRORS
 from postroom.codecs.foreign import (
     CHARSET,
     CONTENT_ENCODING,
     MAX_DECOMPRESSED,
     charset,
+    may_be_json,
     media_type,
     plain_json,
+    without_lone_surrogates,
 )
 from postroom.message import Message
 
@@ -30,6 +32,7 @@ _REQUIRED = ("specversion", "id", "source", "type")
 _VERSION = "1."
 _SURROGATE = re.compile(r"[\ud800-\udfff]")
 _NULL = b"null"
+_STRING_OR_NON_FINITE = re.compile(rb'"[^"\\]*(?:\\.[^"\\]*)*"?|(NaN|-?Infinity)', re.DOTALL)
 _ENVELOPE_ERRORS = (LookupError, *JSON_ERRORS)
 _OF_ENVELOPE = {"content-type", CONTENT_ENCODING}
 _members = msgspec.json.Decoder(dict[str, msgspec.Raw]).decode
@@ -52,6 +55,28 @@ def received(message: Message, *, typed: bool) -> Message:
         return understood(_unwrap(message, media))
     except _ENVELOPE_ERRORS:
         return replace(message, id="")
+
+
+def unlabelled_event(message: Message) -> Message | None:
+    """Return the CloudEvent in a payload that `received` has left wrapped; None if there is none.
+
+    Such an envelope lacks its content type, or its data has NaN or Infinity, as Python writes them.
+    """
+    if not may_be_json(message.content_type) or SPECVERSION in message.headers:
+        return None
+    # msgspec refuses those numbers, so they pass as strings that no sender can have written.
+    mark = uuid4().hex.encode()
+    masked = _STRING_OR_NON_FINITE.sub(
+        lambda found: b'"%b%b"' % (mark, found[1]) if found[1] else found[0], message.payload
+    )
+    try:
+        event = _unwrap(replace(message, payload=masked), ENVELOPE)
+    except _ENVELOPE_ERRORS:
+        return None
+    payload = re.sub(b'"%b(.+?)"' % mark, rb"\1", event.payload)
+    if mark in payload or mark.decode() in repr(event.headers):
+        return None
+    return understood(replace(event, payload=payload))
 
 
 def flaw(message: Message) -> str | None:

@@ -39,7 +39,16 @@ _BOMS = (
 _NOT_CHARSETS = {"idna", "punycode", "unicode-escape", "raw-unicode-escape"}
 NEAR_NEXT_SECOND = b".999999"
 """Only a payload with this text needs `without_rounding`."""
-_ROUNDS_UP = re.compile(rb"(:\d\d\.999999)\d+")
+ROUNDS_UP = re.compile(rb"(:\d\d\.999999)\d+")
+SURROGATE = re.compile(rb"\\u[dD][89a-fA-F]")
+_ESCAPES = re.compile(
+    rb"""\\(?:
+        \\                                            # a backslash, which starts no escape
+        | ud[89ab][0-9a-f]{2} \\ud[c-f][0-9a-f]{2}    # a surrogate pair
+        | (?P<lone> ud[89a-f][0-9a-f]{2} )
+    )""",
+    re.IGNORECASE | re.VERBOSE,
+)
 _members = msgspec.json.Decoder(dict[str, msgspec.Raw]).decode
 _string = msgspec.json.Decoder(str).decode
 _strings = msgspec.json.Decoder(list[str]).decode
@@ -160,13 +169,23 @@ def _decompressed(payload: bytes, labels: list[str], max_bytes: int) -> bytes:
     return data
 
 
+def without_lone_surrogates(document: bytes) -> bytes:
+    """Replace each half of a surrogate pair with U+FFFD, as left by a sender that cut an emoji.
+
+    JSON allows such an escape, but UTF-8 cannot hold it, so parsers and databases refuse it.
+    """
+    if not SURROGATE.search(document):
+        return document
+    return _ESCAPES.sub(lambda escape: rb"\ufffd" if escape["lone"] else escape[0], document)
+
+
 def candidates(payload: bytes, content_type: str, cls: Any) -> Iterator[bytes]:
     """Yield the payloads to try for the class, likeliest first: the envelope and its event."""
     is_envelope = media_type(content_type) == _MASSTRANSIT
     event = _members(payload).get("message") if is_envelope else None
     if event is None:
         yield payload
-    elif _takes_envelope(cls):
+    elif takes_envelope(cls, "message"):
         yield from (payload, bytes(event))
     else:
         yield from (bytes(event), payload)
@@ -206,9 +225,10 @@ def _envelope_member(message: Message, name: str) -> bytes:
         return json.dumps(members[name]).encode()
 
 
-def _takes_envelope(cls: Any) -> bool:
-    fields = getattr(cls, "__pydantic_fields__", None) or _fields(types.type_info(cls))
-    return not fields or "message" in fields
+def takes_envelope(cls: Any, *members: str) -> bool:
+    """Return whether the class takes any object, or has a field for one of these members."""
+    fields = getattr(cls, "__pydantic_fields__", None) or field_types(types.type_info(cls))
+    return not fields or any(member in fields for member in members)
 
 
 def without_rounding(payload: bytes, cls: Any) -> bytes:
@@ -224,15 +244,15 @@ def without_rounding(payload: bytes, cls: Any) -> bytes:
 
 def _truncated(data: bytes, kind: types.Type) -> bytes:
     """Truncate by type, so that a string field that looks like a time is unchanged."""
-    if not _ROUNDS_UP.search(data):
+    if not ROUNDS_UP.search(data):
         return data
     if isinstance(kind, types.DateTimeType | types.TimeType):
-        return _ROUNDS_UP.sub(rb"\1", data) if data.startswith(b'"') else data
+        return ROUNDS_UP.sub(rb"\1", data) if data.startswith(b'"') else data
     if isinstance(kind, types.UnionType | types.Metadata):
         for each in kind.types if isinstance(kind, types.UnionType) else (kind.type,):
             data = _truncated(data, each)
         return data
-    fields = _fields(kind)
+    fields = field_types(kind)
     other = getattr(kind, "value_type", None) or getattr(kind, "item_type", None)
 
     def part(raw: msgspec.Raw, of: types.Type | None) -> msgspec.Raw:
@@ -247,5 +267,6 @@ def _truncated(data: bytes, kind: types.Type) -> bytes:
     return data
 
 
-def _fields(kind: types.Type) -> dict[str, types.Type]:
+def field_types(kind: types.Type | None) -> dict[str, types.Type]:
+    """Return the types of a class's fields, by their names in JSON."""
     return {field.encode_name: field.type for field in getattr(kind, "fields", ())}

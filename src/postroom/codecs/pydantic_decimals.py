@@ -105,7 +105,7 @@ class _Search:
 
     def _object(self, fields: Any, config: _Schema) -> DecimalPaths | None:
         named = fields if isinstance(fields, dict) else {each["name"]: each for each in fields}
-        paths = {name: _paths(name, each, config) for name, each in named.items()}
+        paths = {name: input_paths(name, each, config) for name, each in named.items()}
         readers = Counter(key for each in paths.values() for key in {path[0] for path in each})
         # With extra="allow", a second name of a field may be kept as an extra value.
         most = 1 if config.get("extra_fields_behavior") == "allow" else None
@@ -119,7 +119,7 @@ class _Search:
         return DecimalPaths(members=members) if members else None
 
 
-def _paths(name: str, schema: _Schema, config: _Schema) -> list[list[Any]]:
+def input_paths(name: str, schema: _Schema, config: _Schema) -> list[list[Any]]:
     """Return the paths at which pydantic looks for a field, in its order."""
     alias = schema.get("validation_alias")
     if not alias or config.get("validate_by_alias") is False:

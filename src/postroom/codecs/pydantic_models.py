@@ -78,6 +78,13 @@ def reader(cls: type) -> Callable[[bytes], object]:
     return read
 
 
+def read_own_output(cls: type, payload: bytes) -> object:
+    """Like `reader`, for what `write_for_others` writes."""
+    from postroom.codecs.pydantic_aliases import with_input_names  # noqa: PLC0415 - rarely needed
+
+    return reader(cls)(with_input_names(payload, dict(_adapter(cls).core_schema)))
+
+
 def codec_of(
     annotation: Any,
 ) -> tuple[Callable[[Any], Any], Callable[[Any], bytes], Callable[[bytes], Any]] | None:

@@ -64,7 +64,7 @@ def to_readable_json(
 
 def _write_library_part(value: object) -> object:
     cls: Any = type(value)
-    if not _is_model(cls):
+    if not is_model(cls):
         return _write_part(value)
     from postroom.codecs import pydantic_models
 
@@ -73,15 +73,15 @@ def _write_library_part(value: object) -> object:
 
 def from_data(data: object, cls: Any) -> object:
     """Convert plain data, which may hold bytes and times, to the class. Raises like `reader`."""
-    if _is_model(cls):
+    if is_model(cls):
         from postroom.codecs import pydantic_models
 
         return pydantic_models.from_data(data, cls)
 
-    def read_part(kind: Any, value: object) -> object:
-        return from_data(value, kind) if _is_model(kind) else _read_part(kind, value)
+    def read_custom(kind: Any, value: object) -> object:
+        return from_data(value, kind) if is_model(kind) else read_part(kind, value)
 
-    return msgspec.convert(data, cls, dec_hook=read_part, str_keys=True)
+    return msgspec.convert(data, cls, dec_hook=read_custom, str_keys=True)
 
 
 @cache
@@ -99,7 +99,7 @@ def codec_of(cls: Any) -> Codec | None:
 @cache
 def writer(cls: Any) -> Callable[[object], bytes]:
     """Return a JSON encoder for the class; it raises one of `JSON_ERRORS` on failure."""
-    if _is_model(cls):
+    if is_model(cls):
         from postroom.codecs import pydantic_models
 
         return pydantic_models.write
@@ -109,11 +109,11 @@ def writer(cls: Any) -> Callable[[object], bytes]:
 @cache
 def reader(cls: Any, *, strict: bool = True) -> Callable[[bytes], object]:
     """Return a JSON decoder for the class; it raises one of `JSON_ERRORS`, with the path."""
-    if _is_model(cls):
+    if is_model(cls):
         from postroom.codecs import pydantic_models
 
         return pydantic_models.reader(cls)
-    return msgspec.json.Decoder(cls, dec_hook=_read_part, strict=strict).decode
+    return msgspec.json.Decoder(cls, dec_hook=read_part, strict=strict).decode
 
 
 def unsupported_class(annotation: Any, *, skip_optional: bool = False) -> type | None:
@@ -131,11 +131,11 @@ def unsupported_class(annotation: Any, *, skip_optional: bool = False) -> type |
 def models_in(annotation: Any) -> list[Any]:
     """Return the outermost pydantic classes in a type that `reader` accepts."""
     kinds = nested_kinds(msgspec.inspect.type_info(annotation))
-    return list(filter(_is_model, (getattr(kind, "cls", None) for kind in kinds)))
+    return list(filter(is_model, (getattr(kind, "cls", None) for kind in kinds)))
 
 
 def _is_readable(cls: Any) -> bool:
-    if _builtin_base(cls) is not None or _is_model(cls) or issubclass(cls, PurePath):
+    if _builtin_base(cls) is not None or is_model(cls) or issubclass(cls, PurePath):
         return True
     try:
         return any(issubclass(json_class, cls) for json_class in _JSON_CLASSES)
@@ -203,7 +203,7 @@ def field_value(event: Any, path: str) -> Any:
 
 def wire_name(cls: Any, name: str) -> str:
     """Return the name that a field has in JSON."""
-    if _is_model(cls):
+    if is_model(cls):
         alias = getattr(cls.__pydantic_fields__.get(name), "validation_alias", None)
         return alias if isinstance(alias, str) else name
     fields = getattr(msgspec.inspect.type_info(cls), "fields", ())
@@ -221,7 +221,7 @@ def has_default_value(event: object, name: str) -> bool:
 
 @cache
 def _optional_fields(cls: Any) -> dict[str, Any]:
-    if _is_model(cls):
+    if is_model(cls):
         described = cls.__pydantic_fields__.items()
         return {name: field for name, field in described if not field.is_required()}
     fields = getattr(msgspec.inspect.type_info(cls), "fields", ())
@@ -245,7 +245,7 @@ def _builtin_base(cls: type) -> type | None:
 
 
 @cache
-def _is_model(cls: Any) -> bool:
+def is_model(cls: Any) -> bool:
     """Return whether the class is a pydantic model or pydantic dataclass."""
     return hasattr(cls, "__pydantic_validator__")
 
@@ -257,7 +257,7 @@ def _write_part(value: object) -> object:
         return _COPIERS[base](base, value)
     if isinstance(value, PurePath) or _is_lazy_text(cls):
         return str(value)
-    if not _is_model(cls):
+    if not is_model(cls):
         raise TypeError(f"Encoding objects of type {cls.__qualname__} is unsupported")
     return msgspec.Raw(to_json(value))
 
@@ -272,7 +272,7 @@ def lenient_writers(
 
     def write_part(value: object, **options: bool) -> object:
         cls: Any = type(value)
-        if not _is_model(cls):
+        if not is_model(cls):
             return _write_part(value)
         from postroom.codecs import pydantic_models
 
@@ -291,13 +291,13 @@ def _is_lazy_text(cls: type) -> bool:
     return ("django.utils.functional", "Promise") in names
 
 
-def _read_part(cls: Any, value: object) -> object:
+def read_part(cls: Any, value: object) -> object:
     """Decode what `_write_part` encodes; return other values unchanged."""
     if (base := _builtin_base(cls)) is not None:
         return _COPIERS[base](cls, msgspec.convert(value, base))
     if PurePath in getattr(cls, "__mro__", ()):
         return cls(msgspec.convert(value, str))
-    return reader(cls)(_encoder.encode(value)) if _is_model(cls) else value
+    return reader(cls)(_encoder.encode(value)) if is_model(cls) else value
 
 
 _encoder = msgspec.json.Encoder(enc_hook=_write_part)
