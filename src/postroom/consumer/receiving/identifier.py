@@ -17,6 +17,7 @@ from postroom.consumer.attempts.rule_counts import RuleCounts
 from postroom.consumer.attempts.skips import Skips
 from postroom.consumer.failures import reason_of
 from postroom.consumer.options import ConsumerOptions
+from postroom.consumer.receiving.envelopes import event_to_handle
 from postroom.consumer.receiving.identity import (
     UNIDENTIFIED,
     IdentifiedDelivery,
@@ -171,6 +172,8 @@ class Identifier:
         return identified.message
 
     def _by_rules(self, delivery: Delivery) -> IdentifiedDelivery:
+        if event := event_to_handle(self._options, delivery.message):
+            delivery = IdentifiedDelivery(delivery, event)
         message = delivery.message
         has_own_id = bool(message.id)
         if SERVICE_ID in message.headers:
@@ -370,6 +373,7 @@ class Identifier:
         headers = {name: text for name, text in stored.headers.items() if name != UNIDENTIFIED}
         message = with_identity(stored, original.type, original.key, original.version)
         message = replace(message, id=original.id, headers=headers)
+        message = event_to_handle(self._options, message) or message
         delivery = _as_delivery(Sample(message=message, native_id=original.native_id))
         body = Body(message, self._max_bytes)
         errors: list[UnidentifiedError] = []

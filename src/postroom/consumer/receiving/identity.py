@@ -91,7 +91,8 @@ class IdentifiedDelivery:
     @property
     def has_broker_key(self) -> bool:
         """Whether the broker knows its key, and so can hold that key during a retry."""
-        return self.message.key == self._delivery.message.key
+        is_same = self.message.key == self._delivery.message.key
+        return is_same and getattr(self._delivery, "has_broker_key", True)
 
     def original_fields(self) -> str:
         """Return the value of the header `postroom-unidentified`."""

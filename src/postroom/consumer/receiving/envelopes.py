@@ -1,0 +1,30 @@
+"""Decide whether a consumer unwraps a CloudEvent that lacks its content type."""
+
+from dataclasses import replace
+
+from postroom.codecs import JSON
+from postroom.codecs.envelope import unlabelled_event
+from postroom.codecs.foreign import sender_id
+from postroom.consumer.options import ConsumerOptions
+from postroom.ids import every_delivery, native, own, position
+from postroom.message import Message, made_at
+
+_DAPR_DEFAULT_TYPE = "com.dapr.event.sent"
+
+
+def event_to_handle(options: ConsumerOptions, message: Message) -> Message | None:
+    """Return the event in an untyped message, if that has no id or no handler as it is.
+
+    A consumer that reads the envelope as ordinary JSON keeps its handler, id and payload.
+    """
+    if message.type not in {"", message.topic} or b'"specversion"' not in message.payload:
+        return None
+    if options.ids is not own or message.id or sender_id(message):
+        ignores_body = options.ids in (own, native, position, every_delivery)
+        is_put = message.content_type == JSON and made_at(message.id) is not None
+        if is_put or not ignores_body or options.type_from or options.handlers.find(message):
+            return None
+    event = unlabelled_event(message)
+    if event and event.type == _DAPR_DEFAULT_TYPE and not options.handlers.find(event):
+        return replace(event, type=message.type)
+    return event
