@@ -43,6 +43,7 @@ KAFKA = "kafka://127.0.0.1:1"
         (Number.A, "1", "1", "1", "1"),
         (MixedNumber.A, "MixedNumber.A", "1", "1", "1"),
         (-7, "-7", "-7", "-7", "-7"),
+        (Enum("Region", {"UNKNOWN": None}).UNKNOWN, None, "", None, "null"),
         (True, None, "True", None, "true"),
         (3.0, None, "3.0", "3.0", "3.0"),
         (Decimal("1.50"), None, "1.50", "1.50", "1.50"),

@@ -34,7 +34,7 @@ def key_text(value: object, origin: Origin) -> str:
     if isinstance(value, Enum) and not (origin == "put" and isinstance(value, str | int)):
         value = value.value
     if origin == "field":
-        return str(value)
+        return "" if value is None else str(value)
     if isinstance(value, str):
         return str.__str__(value)  # drivers expect a plain str
     if isinstance(value, bytes):
