@@ -1,9 +1,10 @@
 """The outbox: write messages as rows in the caller's transaction."""
 
 import logging
+import sys
 from collections import defaultdict
 from collections.abc import Awaitable, Callable, Generator, Sequence
-from contextlib import AbstractContextManager, nullcontext
+from contextlib import AbstractContextManager, nullcontext, suppress
 from dataclasses import replace
 from datetime import datetime, timedelta
 from functools import lru_cache, partial
@@ -160,6 +161,7 @@ class _BaseOutbox:
                 await encoder.warn_if_elsewhere(joined)
             if encoder.tenant is not None:
                 encoder.tenant.check(connection)
+            encoder.note_write(connection, encoder.store, messages)
         except BaseException as error:
             _hide_frames_if_sensitive(error, events, options)
             raise
@@ -347,6 +349,11 @@ def prepare_put(outbox: SyncOutbox, events: Sequence[object], options: PutOption
     if not unique.until_start:
         encoder.require_claims()
     return PreparedPut(encoder.prepare(tuple(events), options, unique), unique)
+
+
+def store_for(outbox: SyncOutbox) -> Writer:
+    """Return the store that the outbox writes to."""
+    return outbox._encoder.store  # noqa: SLF001
 
 
 def claim_for(
@@ -554,6 +561,13 @@ class _Encoder:
         self._external = frozenset(route.name for route in routes.external)
         self._unsupported = {name: unsupported(store, name) for name in self._external}
         self._replicating = store if self._external and isinstance(store, Replicating) else None
+        self.note_write: Callable[[object, object, Sequence[Message]], None] = lambda *_: None
+        if "sqlalchemy.orm" in sys.modules:
+            # Now, because its listeners must see the commit before the first put.
+            with suppress(ImportError):  # SQLAlchemy 1, which the application uses for other work
+                from postroom._internal.late_puts import note_write  # noqa: PLC0415
+
+                self.note_write = note_write
 
     def rows(self, messages: tuple[Message, ...]) -> list[Addressed]:
         """Return a row for each destination of each message."""

@@ -1,9 +1,32 @@
 """The stores whose writes a test harness has taken over."""
 
+from dataclasses import dataclass
 from typing import Protocol
 
 from postroom.message import Message
 from postroom.store import Addressed
+
+
+@dataclass(slots=True, kw_only=True, eq=False)
+class LatePut:
+    """A put into a session or connection that has committed before."""
+
+    kind: str
+    """Either "session" or "connection"."""
+    line: str
+    types: frozenset[str]
+    is_open: bool = True
+    """Whether a commit may still follow."""
+
+    def describe(self) -> str:
+        """Return the cause and the fix."""
+        state = "is still open" if self.is_open else "ended"
+        return (
+            f"the put at {self.line} came after the commit, and is not sent "
+            f"({', '.join(sorted(self.types))}): a {self.kind} {state} without a commit of that "
+            f"put. Call put() or defer() before {self.kind}.commit(); to drop a put on purpose, "
+            f"call {self.kind}.rollback()"
+        )
 
 
 class Capture(Protocol):
@@ -23,6 +46,14 @@ class Capture(Protocol):
 
     def redirect(self, rows: list[Addressed]) -> list[Addressed]:
         """Return the rows to write in place of these."""
+        ...
+
+    def put_late(self, put: LatePut) -> None:
+        """Record a put that needs another commit."""
+        ...
+
+    def lost(self, put: LatePut, *, is_collected: bool) -> None:
+        """Record that its session or connection was closed or collected without that commit."""
         ...
 
 

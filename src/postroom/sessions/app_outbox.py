@@ -11,6 +11,7 @@ from sqlalchemy import Connection, event
 from sqlalchemy.ext.asyncio import AsyncSession, async_scoped_session
 from sqlalchemy.orm import Session, SessionTransaction
 
+from postroom._internal.late_puts import logs_late_puts
 from postroom.codecs import PutOptions
 from postroom.codecs.encoding import may_block
 from postroom.connections import require_transaction
@@ -82,7 +83,8 @@ class AppSessionOutbox(SessionOutbox):
                     raise
         session.info.setdefault(_USED, []).append(self)
         if self._writer(session) is self:
-            pending = session.info[self] = _ExpectingCommit(self)
+            kind = PendingMessages if logs_late_puts(session) else _ExpectingCommit
+            pending = session.info[self] = kind(self)
             # In a commit's own listeners and flush, it is too late to wait for the commit.
             running = getattr(getattr(root, "_current_fn", None), "__name__", "")
             pending.writing = running in {"commit", "prepare", "_prepare_impl"}
@@ -90,14 +92,14 @@ class AppSessionOutbox(SessionOutbox):
             _on_begin(session, root, connection)
 
     def _ended(self, session: Session, transaction: SessionTransaction) -> None:
-        if transaction.parent is None and sys.exception() is None:
+        if transaction.parent is None and sys.exception() is None and not logs_late_puts(session):
             _warn_if_unwritten(self._pending(session))
         super()._ended(session, transaction)
 
 
 class _ExpectingCommit(PendingMessages):
     def __del__(self) -> None:
-        _warn_if_unwritten(self)  # a put after the session's `with` block
+        _warn_if_unwritten(self)  # a session that nobody has closed
 
 
 def _warn_if_unwritten(pending: PendingMessages) -> None:

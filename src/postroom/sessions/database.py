@@ -24,6 +24,7 @@ from sqlalchemy.util import greenlet_spawn
 
 from postroom._internal.forks import after_fork, notice_fork
 from postroom._internal.in_memory import CANNOT_OPEN, IN_MEMORY
+from postroom._internal.late_puts import watch_commits
 from postroom.connections.call_scope import CallSessions
 from postroom.connections.sqlalchemy import begin_immediately, replace_pool
 from postroom.errors import SettingsError
@@ -77,6 +78,7 @@ class Database:
         self._async_engine = engine if isinstance(engine, AsyncEngine) else None
         self.engine: Engine = engine.sync_engine if isinstance(engine, AsyncEngine) else engine
         given_engines.add(self.engine)
+        watch_commits(self.engine)
         if isinstance(self.engine.pool, QueuePool):  # not an in-memory database
             _renew_pool_after_fork(self.engine)
 

@@ -11,6 +11,7 @@ from sqlalchemy.ext.asyncio import AsyncSession, async_scoped_session
 from sqlalchemy.orm import Session, SessionTransaction, scoped_session
 
 from postroom._internal.derived_ids import require_single_cause
+from postroom._internal.late_puts import note_put
 from postroom.codecs import PutOptions
 from postroom.codecs.encoding import may_block
 from postroom.codecs.unique import Unique, options_of
@@ -29,6 +30,7 @@ from postroom.outbox import (
     claim_for,
     ids_for,
     prepare_put,
+    store_for,
 )
 from postroom.route import Routes
 from postroom.sessions.pending import (
@@ -209,10 +211,12 @@ class SessionOutbox:
         messages, unique = prepared
         if unique is None:
             pending.add(messages, owner, outbox=outbox)
+            note_put(owner.session, store_for(outbox), messages)
             return QueuedMessages(messages)
         item = PendingMessage(messages[0], owner, None, outbox, unique=unique)
         if isinstance(session, AsyncSession | async_scoped_session):
             pending.append(item)
+            note_put(owner.session, store_for(outbox), messages)
             unclaimed = _Unclaimed(messages)
             awaited = session if isinstance(session, AsyncSession) else session()
             unclaimed.claim = partial(awaited.run_sync, self._claim_queued, pending, item, unique)
@@ -221,6 +225,7 @@ class SessionOutbox:
         if item.is_duplicate:
             return QueuedMessages()
         pending.append(item)
+        note_put(owner.session, store_for(outbox), messages)
         return QueuedMessages(messages)
 
     def _queue_unencoded(
@@ -234,6 +239,7 @@ class SessionOutbox:
             items = deferred.deferred_items(outbox, events, options, owner)
         for item in items:
             pending.append(item)
+        note_put(owner.session, store_for(outbox), (item.message for item in items))
 
         def finish(inner: Session) -> tuple[Message, ...]:
             deferred.finish_or_drop(pending, items)

@@ -1,0 +1,279 @@
+"""Report a put that follows the last commit of a SQLAlchemy session or connection.
+
+Such a put cannot be refused, because another commit may follow. It is reported when its session or
+connection is closed or collected, unless a commit, a rollback or an exception came first.
+"""
+
+import asyncio
+import dis
+import gc
+import inspect
+import logging
+import sys
+from collections.abc import Iterable, Iterator
+from contextlib import suppress
+from functools import lru_cache, partial
+from itertools import dropwhile, takewhile
+from types import FrameType
+from typing import Any, NamedTuple
+from weakref import WeakKeyDictionary, ref
+
+from sqlalchemy import Connection, Engine, event
+from sqlalchemy.orm import Session, SessionTransaction
+from sqlalchemy.util.concurrency import await_only, in_greenlet
+
+from postroom._internal.captures import Capture, LatePut, captures
+from postroom.connections.detect import unwrapped
+from postroom.connections.sqlalchemy_sessions import connections_of, sync_target
+from postroom.message import Message
+
+_log = logging.getLogger("postroom.outbox")
+# Attributes, because a weak dictionary would never free a key that the frames of its value hold.
+_WATCH = "_postroom_late_puts"
+_COMMIT = "_postroom_commit"
+"""Of a session that has committed: False if that was within an outer transaction."""
+_SESSION = "_postroom_session"
+"""Of a connection: a reference to the session that has opened it after a commit."""
+_committed = WeakKeyDictionary[object, "ref[_Watch] | None"]()
+"""The pool's checkouts that have committed, each with the watch of its connection."""
+
+
+class _Call(NamedTuple):
+    put: LatePut
+    callers: list[FrameType]
+    task: "ref[asyncio.Task[Any]] | None"
+    savepoint: SessionTransaction | None
+    capture: Capture | None
+
+
+class _Watch:
+    """The late puts of one session or connection that wait for a commit."""
+
+    def __init__(self) -> None:
+        self.calls: dict[tuple[str, frozenset[str]], _Call] = {}
+        """The latest for each line and types, so that a loop takes no more memory."""
+        self.logs = True
+
+    def __del__(self) -> None:
+        self._report(is_collected=True)
+
+    def forget(self, savepoint: SessionTransaction | None = None) -> None:
+        """Drop all puts, or those within this savepoint."""
+        for key, call in list(self.calls.items()):
+            inner = call.savepoint
+            while inner is not None and inner is not savepoint:
+                inner = inner.parent
+            if inner is savepoint:
+                call.put.is_open = False
+                del self.calls[key]
+
+    def close(self) -> None:
+        """Report the puts, unless an exception causes the close."""
+        tasks = [call.task() for call in self.calls.values() if call.task is not None]
+        if self.calls and _is_unwinding(tasks):
+            self.forget()
+        self._report(is_collected=False)
+
+    def _report(self, *, is_collected: bool) -> None:
+        """Report the puts, unless an exception has ended one of their callers."""
+        calls = list(self.calls.values())
+        self.forget()
+        if any(_has_raised(frame) for call in calls for frame in call.callers):
+            return
+        for call in calls:
+            if self.logs:
+                _log.error("%s", call.put.describe())
+            if call.capture is not None:
+                call.capture.lost(call.put, is_collected=is_collected)
+
+
+def note_put(session: Session, store: object, messages: Iterable[Message]) -> None:
+    """Watch a put into a session that has committed before."""
+    if hasattr(session, _COMMIT):
+        _add(session, store, messages)
+
+
+def note_write(connection: object, store: object, messages: Iterable[Message]) -> None:
+    """The same for a put that has written its rows, with any client."""
+    connection = unwrapped(connection)
+    client: type = type(connection)
+    if not _is_sqlalchemy(client):
+        return
+    target = sync_target(connection)
+    if isinstance(target, Connection):
+        watch_commits(target.engine)
+        target = getattr(target, _SESSION)() if hasattr(target, _SESSION) else target
+    if not isinstance(target, Session | Connection) or not _has_committed(target):
+        return
+    # A session writes what `note_put` has seen.
+    if not any(
+        _module(frame) == "postroom.sessions.outbox" for frame in takewhile(_is_ours, _stack())
+    ):
+        _add(target, store, messages)
+
+
+def logs_late_puts(session: Session) -> bool:
+    """Return whether a lost put of this session is logged here."""
+    return bool(getattr(session, _COMMIT, None))
+
+
+def watch_commits(engine: Engine) -> None:
+    """Note the commits of its connections; a `commit` listener would slow down each statement."""
+    dialect: Any = engine.dialect
+    if "do_commit" not in vars(dialect):
+        dialect.do_commit = partial(_commit, dialect)
+
+
+def _commit(dialect: Any, dbapi_connection: Any) -> None:
+    with suppress(TypeError):  # a caller may pass the driver's own connection
+        reference = _committed.setdefault(dbapi_connection, None)
+        if reference is not None and (watch := reference()) is not None:
+            watch.forget()
+    type(dialect).do_commit(dialect, dbapi_connection)
+
+
+@lru_cache(maxsize=64)
+def _is_sqlalchemy(client: type) -> bool:
+    return any(base.__module__.startswith("sqlalchemy.") for base in client.__mro__)
+
+
+def _has_committed(target: Session | Connection) -> bool:
+    if isinstance(target, Connection):
+        return target.connection in _committed
+    return hasattr(target, _COMMIT)
+
+
+def _add(target: Session | Connection, store: object, messages: Iterable[Message]) -> None:
+    in_task = takewhile(lambda frame: _module(frame) != "asyncio.events", _stack())
+    callers = list(dropwhile(_is_ours, in_task))
+    line = "an unknown line"  # a coroutine that was given to a task, as by `gather`, has no caller
+    if callers:
+        line = f"{callers[0].f_code.co_filename}:{callers[0].f_lineno}"
+    watch: _Watch | None = getattr(target, _WATCH, None)
+    if watch is None:
+        watch = _Watch()
+        setattr(target, _WATCH, watch)
+        if isinstance(target, Connection):
+            event.listen(target, "rollback", _on_connection_rollback)
+            event.listen(target, "rollback_savepoint", _forget)
+    if isinstance(target, Connection):
+        _committed[target.connection], savepoint = ref(watch), None
+    else:
+        watch.logs, savepoint = logs_late_puts(target), target.get_nested_transaction()
+    types = frozenset(message.type for message in messages)
+    earlier, capture = watch.calls.get((line, types)), captures.get(id(store))
+    kind = "connection" if isinstance(target, Connection) else "session"
+    put = LatePut(kind=kind, line=line, types=types) if earlier is None else earlier.put
+    task = None
+    with suppress(RuntimeError):  # no event loop
+        task = asyncio.current_task()
+    watch.calls[line, types] = _Call(
+        put, callers, None if task is None else ref(task), savepoint, capture
+    )
+    if capture is not None:
+        capture.put_late(put)
+
+
+# Telling a failure from a forgotten commit
+
+
+def _module(frame: FrameType) -> str:
+    return str(frame.f_globals.get("__name__"))
+
+
+def _stack() -> Iterator[FrameType]:
+    frame = inspect.currentframe()
+    while frame is not None:
+        yield frame
+        frame = frame.f_back
+
+
+def _is_ours(frame: FrameType) -> bool:
+    return _module(frame).startswith("postroom.")
+
+
+def _has_raised(frame: FrameType) -> bool:
+    """A framework may handle the exception before it closes the session, as after `abort(400)`."""
+    # CPython tracks a frame once its function has ended.
+    if not gc.is_tracked(frame):
+        return False
+    return not dis.opname[frame.f_code.co_code[frame.f_lasti]].startswith("RETURN")
+
+
+def _is_unwinding(tasks: Iterable["asyncio.Task[Any] | None"]) -> bool:
+    """Return whether the close is due to an exception, which a greenlet or task does not see."""
+    if sys.exception() is not None:
+        return True
+    return in_greenlet() and (await_only(_has_exception()) or any(map(_awaits_exit, tasks)))
+
+
+async def _has_exception() -> bool:
+    return sys.exception() is not None
+
+
+def _awaits_exit(task: "asyncio.Task[Any] | None") -> bool:
+    """Return whether it leaves an `async with` by an exception; another task does the closing."""
+    awaited: object = None if task is None else task.get_coro()
+    while (frame := getattr(awaited, "cr_frame", None)) is not None:
+        if frame.f_code.co_name == "__aexit__" and any(
+            isinstance(value, BaseException) for value in frame.f_locals.values()
+        ):
+            return True
+        awaited = getattr(awaited, "cr_await", None)
+    return False
+
+
+# Listeners
+
+
+def _forget(target: Session | Connection, *_: object) -> None:
+    if (watch := getattr(target, _WATCH, None)) is not None:
+        watch.forget()
+
+
+def _on_connection_rollback(connection: Connection) -> None:
+    # SQLAlchemy has no event that tells `close()` from `rollback()`.
+    if any(frame.f_code is Connection.close.__code__ for frame in _stack()):
+        getattr(connection, _WATCH).close()
+    _forget(connection)
+
+
+@event.listens_for(Session, "after_begin")
+def _on_begin(session: Session, transaction: SessionTransaction, connection: Connection) -> None:
+    if hasattr(session, _COMMIT) and not transaction.nested:
+        _, _, _, is_own = transaction._connections[connection]  # noqa: SLF001
+        if is_own:
+            setattr(connection, _SESSION, ref(session))
+
+
+@event.listens_for(Session, "before_commit")
+def _on_committing(session: Session) -> None:
+    """A commit that fails raises its own error."""
+    if hasattr(session, _WATCH) and not session.in_nested_transaction():
+        _forget(session)
+
+
+@event.listens_for(Session, "after_commit")
+def _on_commit(session: Session) -> None:
+    if not session.in_nested_transaction():
+        _forget(session)
+        setattr(session, _COMMIT, not any(map(Connection.in_transaction, connections_of(session))))
+
+
+@event.listens_for(Session, "after_rollback")
+def _on_rollback(session: Session) -> None:
+    if (watch := getattr(session, _WATCH, None)) is not None:
+        watch.forget(session.get_nested_transaction())
+
+
+@event.listens_for(Session, "after_transaction_end")
+def _on_end(session: Session, transaction: SessionTransaction) -> None:
+    watch = getattr(session, _WATCH, None)
+    if watch is None or not watch.calls or transaction.parent is not None:
+        return
+    for connection, _, owns_transaction, _ in transaction._connections.values():  # noqa: SLF001
+        if not owns_transaction:  # the rows are still there, for the connection's owner to commit
+            watch.forget()
+        elif connection.in_transaction():  # a test that rolls back
+            watch.logs = False
+    watch.close()

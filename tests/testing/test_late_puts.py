@@ -1,0 +1,342 @@
+"""A put after the last commit, in the log and in the harness."""
+
+import asyncio
+import gc
+import inspect
+import logging
+import unittest
+from contextlib import contextmanager, suppress
+from typing import Annotated, Any
+
+import pytest
+import sqlmodel
+from fastapi import Depends, FastAPI, HTTPException
+from flask import Flask, abort
+from flask_sqlalchemy import SQLAlchemy
+from sqlalchemy import event, select
+from sqlalchemy.ext.asyncio import AsyncSession, async_scoped_session, async_sessionmaker
+from sqlalchemy.orm import Session, scoped_session, sessionmaker
+
+from postroom import Postroom
+from postroom.connections.sqlalchemy import begin_immediately
+from postroom.integrations.flask import FlaskPostroom
+from postroom.integrations.sqlalchemy import SessionOutbox
+from postroom.testing.harness import Harness
+from tests.integrations.conftest import Changed, Order, OrderPlaced, place, template  # noqa: F401
+from tests.integrations.test_app_put import engine, on_sqlite  # noqa: F401
+from tests.integrations.test_asgi import TestClient
+
+# ruff: noqa: F811
+pytestmark = on_sqlite
+PLACED = OrderPlaced("1")
+READ = select(Order.id)
+
+
+@pytest.fixture
+def app(place, engine):
+    return Postroom.from_engine(engine, store=place.store, broker="memory:")
+
+
+@pytest.fixture
+async def async_engine(place):
+    engine = place.async_engine()
+    yield engine
+    await engine.dispose()
+
+
+@pytest.fixture
+def expect(caplog):
+    """Run a block in a harness; both it and the log must name the lines that were appended."""
+
+    @contextmanager
+    def expecting(app):
+        lines, failures = [], []
+        try:
+            with Harness(app):
+                yield lines
+        except AssertionError as error:
+            failures = str(error).splitlines()
+        records = [record for record in caplog.records if record.name == "postroom.outbox"]
+        assert [record.getMessage() for record in records] == failures
+        assert {record.levelno for record in records} <= {logging.ERROR}
+        assert [failure.split(" came after")[0] for failure in failures] == [
+            f"the put at {line}" for line in lines
+        ]
+        assert all("Call put() or defer() before" in failure for failure in failures)
+
+    return expecting
+
+
+def here(_result=None):
+    return f"{__file__}:{inspect.currentframe().f_back.f_lineno}"
+
+
+@pytest.mark.parametrize("kind", [Session, sqlmodel.Session])
+def test_each_way_to_put_names_its_line(app, engine, expect, kind):
+    own = SessionOutbox(app.store)
+
+    @app.task
+    def welcome(name: str) -> None: ...
+
+    debounced = welcome.using(unique="ada", unique_for="until_start")
+    with expect(app) as lines, own.bind(sessionmaker(engine, class_=kind))() as session:
+        session.add(order := Order("1"))
+        session.commit()
+        lines.append(here(app.put(session, PLACED)))
+        session.refresh(order)
+        lines.append(here(welcome.defer(session, name="ada")))
+        lines.append(here(debounced.defer(session, name="ada")))
+        lines.append(here(own.put(session, PLACED)))
+        lines.append(here(app.sync_outbox.put(session, PLACED)))
+        lines.append(here(app.put(session.connection(), PLACED)))
+
+
+@pytest.mark.parametrize("ending", ["remove", "collect"])
+def test_a_scoped_session_is_removed_or_only_collected(app, engine, expect, ending):
+    sessions = scoped_session(sessionmaker(engine))
+
+    def place_order():
+        sessions.commit()
+        return here(app.put(sessions, PLACED))
+
+    with expect(app) as lines:
+        lines.append(place_order())
+        (sessions.remove if ending == "remove" else sessions.registry.clear)()
+
+
+async def test_async_sessions_and_connections(async_engine, expect):
+    sessions = async_scoped_session(async_sessionmaker(async_engine), asyncio.current_task)
+    app = Postroom.from_engine(sessions, broker="memory:")
+
+    with expect(app) as lines:
+        async with AsyncSession(async_engine) as session:
+            await session.commit()
+            lines.append(here(app.put(session, PLACED)))
+            lines.append(here(await app.put(session, PLACED)))
+            await session.execute(READ)
+            lines.append(here(await app.outbox.put(session, PLACED)))
+        await sessions.commit()
+        lines.append(here(app.put(sessions, PLACED)))
+        await sessions.remove()
+        async with async_engine.connect() as connection:
+            await connection.execute(READ)
+            await connection.commit()
+            await connection.execute(READ)
+            lines.append(here(await app.put(connection, PLACED)))
+
+
+@pytest.mark.parametrize("opening", ["session", "connection"])
+@pytest.mark.parametrize("ending", ["commit", "rollback", "close", "raise"])
+def test_only_a_plain_close_is_reported(app, engine, expect, opening, ending):
+    opened = Session(engine) if opening == "session" else engine.connect()
+
+    with expect(app) as lines, suppress(Changed), opened:
+        opened.execute(READ)
+        opened.commit()
+        opened.execute(READ)
+        line = here(app.put(opened, PLACED))
+        if ending == "raise":
+            raise Changed
+        getattr(opened, ending)()
+        lines.extend([line] if ending == "close" else [])
+
+
+@pytest.mark.parametrize("opening", ["session", "connection"])
+@pytest.mark.parametrize("closing", ["async with", "finally"])
+async def test_an_exception_in_async_code_is_silent(async_engine, expect, opening, closing):
+    app = Postroom.from_engine(async_engine, broker="memory:")
+    opened = AsyncSession(async_engine) if opening == "session" else async_engine.connect()
+
+    async def put_late():
+        await opened.execute(READ)
+        await opened.commit()
+        await opened.execute(READ)
+        await app.put(opened, PLACED)
+
+    with expect(app), suppress(Changed):
+        if closing == "async with":
+            async with opened:
+                await put_late()
+                raise Changed
+        if opening == "connection":
+            await opened.start()
+        try:
+            await put_late()
+            raise Changed
+        finally:
+            await opened.close()
+
+
+def test_a_savepoint_drops_only_its_own_puts(app, engine, expect):
+    begin_immediately(engine)
+
+    with expect(app) as lines, Session(engine) as session:
+        session.commit()
+        with session.begin_nested():
+            lines.append(here(app.put(session, PLACED)))
+        savepoint = session.begin_nested()
+        with session.begin_nested():
+            app.put(session, PLACED)
+        savepoint.rollback()
+
+
+def test_a_commit_that_fails_is_silent(app, engine, expect):
+    def refuse(_session):
+        raise Changed
+
+    with expect(app), Session(engine) as session:
+        session.commit()
+        app.put(session, PLACED)
+        event.listen(session, "before_commit", refuse)
+        with pytest.raises(Changed):
+            session.commit()
+
+
+@pytest.mark.parametrize("status", [200, 409])
+def test_flask_reports_at_its_teardown_unless_the_view_aborts(engine, expect, status):
+    flask = Flask(__name__)
+    flask.config |= {"SQLALCHEMY_DATABASE_URI": engine.url, "POSTROOM_BROKER": "memory:"}
+    db = SQLAlchemy(flask)
+    postroom = FlaskPostroom(db, flask)
+
+    @flask.post("/")
+    def place_order():
+        db.session.commit()
+        line = here(postroom.put(db.session, PLACED))
+        return line if status == 200 else abort(status)
+
+    with expect(postroom.for_app(flask)) as lines:
+        response = flask.test_client().post("/")
+        lines.extend([response.text] if status == 200 else [])
+    with flask.app_context():
+        db.engine.dispose()
+
+    assert response.status_code == status
+
+
+@pytest.mark.parametrize("is_async", [False, True])
+@pytest.mark.parametrize("status", [200, 409])
+def test_a_fastapi_dependency(engine, async_engine, expect, is_async, status):
+    app, api = Postroom.from_engine(async_engine if is_async else engine), FastAPI()
+
+    def sync_session():
+        with Session(engine) as session:
+            yield session
+
+    async def async_session():
+        async with AsyncSession(async_engine) as session:
+            yield session
+
+    def put_late(session):
+        line = here(app.put(session, PLACED))
+        if status != 200:
+            raise HTTPException(status)
+        return line
+
+    @api.post("/False")
+    def place_order(session: Annotated[Any, Depends(sync_session)]):
+        session.commit()
+        return put_late(session)
+
+    @api.post("/True")
+    async def place_order_async(session: Annotated[Any, Depends(async_session)]):
+        await session.commit()
+        return put_late(session)
+
+    with expect(app) as lines:
+        response = TestClient(api).post(f"/{is_async}")
+        lines.extend([response.json()] if status == 200 else [])
+
+    assert response.status_code == status
+
+
+def test_a_failed_assertion_names_the_put_of_an_open_session(app, engine):
+    with Session(engine) as session, Harness(app) as outbox:
+        session.commit()
+        line = here(app.put(session, PLACED))
+
+        with pytest.raises(AssertionError, match="session is still open") as failure:
+            outbox.assert_put(PLACED)
+
+    assert line in str(failure.value)
+
+
+def test_the_error_of_the_block_gets_a_note(app, engine):
+    with pytest.raises(Changed) as failure, Harness(app):  # noqa: PT012
+        with Session(engine) as session:
+            session.commit()
+            line = here(app.put(session, PLACED))
+        raise Changed
+
+    assert line in failure.value.__notes__[0]
+
+
+@pytest.mark.parametrize("check", ["assert_nothing_put", "drain"])
+def test_a_test_may_expect_that_a_closed_session_sends_nothing(app, engine, check):
+    with Harness(app) as outbox:
+        with Session(engine) as session:
+            session.commit()
+            app.put(session, PLACED)
+
+        assert not getattr(outbox, check)()
+
+
+@pytest.mark.parametrize("is_seen", [False, True])
+def test_in_an_outer_transaction_only_an_unseen_put_fails(app, engine, caplog, is_seen):
+    begin_immediately(engine)
+    failure = ""
+
+    try:
+        with Harness(app) as outbox, engine.connect() as connection:
+            transaction = connection.begin()
+            with (
+                outbox.joined(connection),
+                Session(connection, join_transaction_mode="create_savepoint") as session,
+            ):
+                session.commit()
+                line = here(app.put(session, PLACED))
+                if is_seen:
+                    outbox.assert_put(PLACED)
+            transaction.rollback()
+    except AssertionError as error:
+        failure = str(error)
+
+    assert (failure == "") if is_seen else (line in failure)
+    assert caplog.text == ""
+
+
+def test_the_owner_of_the_connection_may_still_commit(app, engine, place, caplog):
+    with engine.begin() as connection, Session(connection) as session:
+        session.commit()
+        app.put(session, PLACED)
+    del session
+    gc.collect(1)
+
+    assert (place.keys(), caplog.text) == (["1"], "")
+
+
+@pytest.fixture
+def session_of_the_test(app, engine):
+    with Harness(app), Session(engine) as session:
+        yield session
+
+
+def test_a_fixture_may_close_its_session_without_a_commit(app, session_of_the_test):
+    session_of_the_test.commit()
+
+    (message,) = app.put(session_of_the_test, PLACED)
+
+    assert message.key == "1"  # and the fixture's teardown passes
+
+
+def test_so_may_a_test_case(app, engine):
+    class Case(unittest.TestCase):
+        def runTest(self):  # noqa: N802
+            self.enterContext(Harness(app))
+            session = self.enterContext(Session(engine))
+            session.commit()
+            app.put(session, PLACED)
+
+    result = Case().run(unittest.TestResult())
+
+    assert (result.testsRun, result.failures, result.errors) == (1, [], [])
