@@ -44,14 +44,29 @@ _NONCE = "cast(:nonce as bigint)"
 """A number in the built-in INSERT of an inbox row."""
 _RELEASE = "release"
 """The name of a marker that releases a savepoint."""
+SAVEPOINT_HINT = (
+    "if the handler calls code that commits or rolls back a SQLAlchemy session, set "
+    "savepoint_commits=True on the consumer"
+)
 ENDED = (
     "the handler committed or rolled back the transaction, or closed the connection; leave that "
     "to the consumer, which commits the effect together with the inbox row (or it continued after "
     "a failed statement, and PostgreSQL turns the commit into a rollback: use a savepoint; or "
-    "it continued after a deadlock, which rolls back everything: let that error propagate)"
+    "it continued after a deadlock, which rolls back everything: let that error propagate); "
+    + SAVEPOINT_HINT
 )
 ENDED_BY_HANDLER = "the handler ended the consumer's transaction"
 """The start of the stored error of `EndedByHandler`."""
+_SESSION_REFUSALS = (
+    "Can't operate on closed transaction inside context manager",
+    "A transaction is already begun on this Session",
+)
+"""SQLAlchemy gives these errors no code."""
+
+
+def needs_savepoint_hint(error: BaseException) -> bool:
+    """Return whether SQLAlchemy has refused a `begin()`, or a statement after a `rollback()`."""
+    return is_sqlalchemy(error) and str(error).startswith(_SESSION_REFUSALS)
 
 
 class _Setting(NamedTuple):
@@ -67,8 +82,8 @@ class EndedByHandler(NoTransaction):
         super().__init__(
             f"{ENDED_BY_HANDLER} and then failed. It is not retried, because that would repeat "
             "what it has committed: check its writes before a replay, and use flush() or a "
-            "savepoint in place of commit() and rollback(), or transaction=False. "
-            f"It failed with {reason}"
+            "savepoint in place of commit() and rollback(), or transaction=False; "
+            f"{SAVEPOINT_HINT}. It failed with {reason}"
         )
 
 
@@ -98,6 +113,8 @@ class CommitGuard:
     """
     may_have_committed: bool = False
     """A handler without an inbox row has ended the transaction, perhaps with a commit."""
+    ended_by_handler: bool = False
+    """The handler returned with no transaction open: it has committed everything or nothing."""
 
     def __enter__(self) -> None:
         """Wrap the call of the handler; `require` follows."""
@@ -117,6 +134,7 @@ class CommitGuard:
         except NoTransaction as error:
             # With no transaction open, the handler has left no uncommitted writes behind.
             self.exposed = isinstance(error, FailedTransaction)
+            self.ended_by_handler = not self.exposed
             raise NoTransaction(ENDED) from error
         self.exposed = intact is False and not gone
         if gone:
@@ -220,7 +238,8 @@ class _RowlessGuard(CommitGuard):
 
 def _refuse_commit() -> None:
     raise NoTransaction(
-        "the handler tried to commit, and was rolled back; leave that to the consumer"
+        "the handler tried to commit, and was rolled back; leave that to the consumer; "
+        + SAVEPOINT_HINT
     )
 
 

@@ -78,10 +78,15 @@ def run(caller: Caller, statement: Statement) -> int:
         return sqlalchemy_steps.run(connection, statement)
     if len(statement.rows) == 1:
         return _execute(connection, statement)
-    if connection.dialect.name == "sqlite" and not _in_transaction(connection):
-        connection.exec_driver_sql("BEGIN")
+    begin_on_sqlite(connection)
     with connection.begin_nested():
         return _execute(connection, statement)
+
+
+def begin_on_sqlite(connection: Connection) -> None:
+    """Emit the BEGIN that SQLite's drivers defer, and leave out before a savepoint."""
+    if connection.dialect.name == "sqlite" and not _in_transaction(connection):
+        connection.exec_driver_sql("BEGIN")
 
 
 def _run_unlogged(connection: Connection, statement: Statement) -> int:
@@ -419,6 +424,8 @@ def _connection(caller: Caller) -> Connection:
         return caller
     if (connection := sessions.joined_before(caller)) is not None:
         return connection
+    if not caller.in_transaction() and caller in sessions.outer_transactions:
+        caller.begin()
     if not caller.in_transaction():
         raise NoTransaction(
             "the session has no open transaction (it is new, committed, rolled back or closed); "
@@ -456,6 +463,8 @@ def _connected_to_postgresql(caller: AsyncCaller) -> Connection | None:
 
 def _require_sqlite(connection: Connection) -> None:
     driver: Any = connection.connection.driver_connection
+    if connection in sessions.savepoint_connections and driver.in_transaction:
+        return
     autocommit = _autocommit(connection)
     if autocommit is False:
         return

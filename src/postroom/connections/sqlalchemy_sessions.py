@@ -82,6 +82,10 @@ queued_writes: WeakKeyDictionary[Connection, Callable[[], None]] = WeakKeyDictio
 """By a session's connection: writes the messages that wait for the commit, ahead of a later put."""
 _outer_checks: WeakKeyDictionary[Connection, list[Callable[[], bool]]] = WeakKeyDictionary()
 _guarded: WeakSet[Session] = WeakSet()
+outer_transactions: WeakKeyDictionary[Session, SessionTransaction] = WeakKeyDictionary()
+"""By the session of a running handler with `savepoint_commits`: the consumer's transaction."""
+savepoint_connections: WeakSet[Connection] = WeakSet()
+"""The connections on which such a session has opened a savepoint, in a real transaction."""
 
 
 def write_bind(session: Session, arguments: Mapping[str, Any]) -> Engine | Connection:
@@ -165,7 +169,8 @@ def joined_connections(session: Session) -> list[Connection]:
 
 def connections_of(session: Session) -> set[Connection]:
     """Return the connections that the session's transaction has opened."""
-    transaction = session.get_transaction()
+    outer = outer_transactions.get(session) if outer_transactions else None
+    transaction = outer or session.get_transaction()
     opened = () if transaction is None else tuple(transaction._connections.values())  # noqa: SLF001
     return set(map(itemgetter(0), opened))
 

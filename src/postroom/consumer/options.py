@@ -87,6 +87,7 @@ class ConsumerArguments(TypedDict, total=False):
     confirm_commits: bool | None
     rate_limit: RateLimit | str | None
     derive_ids: bool | None
+    savepoint_commits: bool
 
 
 @dataclass(frozen=True, eq=False, repr=False, kw_only=True)
@@ -188,6 +189,9 @@ class ConsumerOptions:
     """Derive the ids of the messages that a handler puts from the handled message, so that their
     receivers drop them if the handler runs again after a failover or restore. By default, only a
     consumer of tasks does."""
+    savepoint_commits: bool = False
+    """Let handlers call code that commits: `commit()` and `rollback()` of their SQLAlchemy session
+    end only a savepoint, and everything commits once, with the inbox row."""
 
     def __post_init__(self) -> None:
         """Reject invalid options and combinations."""
@@ -345,6 +349,11 @@ class ConsumerOptions:
                 "their module"
             )
         self._check_store()
+        if self.savepoint_commits and not any(self.handlers.transactional()):
+            raise SettingsError(
+                f"consumer {self.name}: savepoint_commits has no effect, because all its handlers "
+                "have transaction=False; leave out one of the two"
+            )
         for task in self.handlers.tasks.values():
             task.check()
         routes = self.routes or Routes()

@@ -18,6 +18,7 @@ from sqlalchemy.orm import Session
 from sqlalchemy.util import ScopedRegistry
 
 from postroom.connections.await_check import running_task_or_thread
+from postroom.connections.sqlalchemy_sessions import outer_transactions
 from postroom.errors import NoTransaction
 from postroom.sessions.targets import sync_session
 from postroom.sessions.uncommitted import (
@@ -32,7 +33,7 @@ _current = ContextVar["OwnSessions | None"]("postroom_own_sessions", default=Non
 _wrapping = threading.Lock()
 _REMOVED = (
     "the handler called remove() on the scoped session, which rolled back the consumer's "
-    "transaction; leave that to the consumer"
+    "transaction; leave that to the consumer, or set savepoint_commits=True on it"
 )
 
 
@@ -117,7 +118,10 @@ class OwnSessions(ScopedRegistry[Any]):
         if scope not in self.registry:
             return
         session = sync_session(self.registry[scope])
-        if session is self.transactional and not session.in_transaction():
+        if session in outer_transactions:
+            if self._changes.pop(scope, None) is not None:
+                return  # `remove()` has ended only a savepoint
+        elif session is self.transactional and not session.in_transaction():
             if is_failing:
                 return
             raise NoTransaction(_REMOVED)
@@ -149,5 +153,7 @@ def close_all(sessions: list[Session]) -> None:
 @event.listens_for(Session, "after_commit")
 def _on_commit(session: Session) -> None:
     sessions = _current.get()
-    if sessions and sessions.transactional is session and not session.in_nested_transaction():
+    if sessions is None or sessions.transactional is not session:
+        return
+    if not (session.in_nested_transaction() or session in outer_transactions):
         sessions.transactional = None

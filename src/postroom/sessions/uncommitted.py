@@ -21,7 +21,11 @@ from postroom.chain import type_of_cause
 from postroom.connections.await_check import running_task_or_thread
 from postroom.connections.call_scope import note_own_connection
 from postroom.connections.sqlalchemy import release_when_idle
-from postroom.connections.sqlalchemy_sessions import connections_of, joins_connection
+from postroom.connections.sqlalchemy_sessions import (
+    connections_of,
+    joins_connection,
+    outer_transactions,
+)
 from postroom.route import type_title
 from postroom.sessions.expiry import FormerValues
 from postroom.sessions.pending import PendingMessages
@@ -376,7 +380,7 @@ def _note_use(session: Session, _subject: object = None) -> None:
 def _watch_writes(
     session: Session, transaction: SessionTransaction, connection: Connection
 ) -> None:
-    if transaction.parent is not None:
+    if transaction.parent is not None or session in outer_transactions:
         return
     is_implicit = transaction.origin is SessionTransactionOrigin.AUTOBEGIN
     is_our_sqlite = connection.dialect.name == "sqlite" and connection.engine in given_engines

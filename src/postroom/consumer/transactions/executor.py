@@ -33,7 +33,7 @@ from postroom.codecs.unique import options_of
 from postroom.connections.at_once import Awaited
 from postroom.connections.await_check import HookAwaitCheck, is_sqlalchemy, running_task_or_thread
 from postroom.connections.commit_guard import CommitGuard
-from postroom.connections.detect import raises_commit_errors
+from postroom.connections.detect import raises_commit_errors, unwrapped
 from postroom.connections.idle import handler_pools
 from postroom.connections.interrupts import (
     closed_sessions,
@@ -270,6 +270,8 @@ class Transaction:
         self.connection = connection
         self.scope = scope
         self.has_handler = False
+        if executor.options.savepoint_commits:
+            _require_session(executor.options.name, unwrapped(connection))
         self._outbox: ScopedOutbox | ScopedSyncOutbox
         if isinstance(job, TaskJob):
             self.joined = join_async(connection)
@@ -320,35 +322,48 @@ class Transaction:
         self, handler: Handler, event: object, context: object, guard: CommitGuard | None
     ) -> None:
         """Call the handler; raise if it leaves a put unawaited."""
-        # The handlers of a batch each get a copy of the context variables. A single handler shares
-        # the transaction's own copy with the commit hooks.
-        is_isolated = self._executor.options.batch > 1
         self.scope.has_returned = False
         try:
             with guard or _NOTHING:
-                if isinstance(self._job, TaskJob):
-                    steps = self._await_handler(handler, event, context)
-                    await (_in_copied_context(steps) if is_isolated else steps)
-                    self.scope.has_returned = True
-                    return
-                with self.scope.await_check as await_check:
-                    try:
-                        if is_isolated:
-                            result = copy_context().run(handler, event, context)
-                        else:
-                            result = handler(event, context)
-                    except StopIteration as error:
-                        # Python would report "coroutine raised StopIteration".
-                        raise RuntimeError("the handler raised StopIteration") from error
-                    if result is not None:
-                        require_run(result)
-                    if await_check.unfinished:
-                        await_check.require_started()
+                if self._executor.options.savepoint_commits:
+                    await self._call_in_savepoints(handler, event, context)
+                else:
+                    await self._call(handler, event, context)
                 self.scope.has_returned = True
         except Exception as error:
             if guard is not None:
                 await guard.note_failure(error)
             raise
+
+    async def _call_in_savepoints(self, handler: Handler, event: object, context: object) -> None:
+        from postroom.connections.sqlalchemy_savepoints import savepoint_commits  # noqa: PLC0415
+
+        awaited = isinstance(self._job, TaskJob)
+        async with savepoint_commits(self.joined.connection, awaited=awaited):
+            await self._call(handler, event, context)
+            await self.finish_puts()
+
+    async def _call(self, handler: Handler, event: object, context: object) -> None:
+        # The handlers of a batch each get a copy of the context variables. A single handler shares
+        # the transaction's own copy with the commit hooks.
+        is_isolated = self._executor.options.batch > 1
+        if isinstance(self._job, TaskJob):
+            steps = self._await_handler(handler, event, context)
+            await (_in_copied_context(steps) if is_isolated else steps)
+            return
+        with self.scope.await_check as await_check:
+            try:
+                if is_isolated:
+                    result = copy_context().run(handler, event, context)
+                else:
+                    result = handler(event, context)
+            except StopIteration as error:
+                # Python would report "coroutine raised StopIteration".
+                raise RuntimeError("the handler raised StopIteration") from error
+            if result is not None:
+                require_run(result)
+            if await_check.unfinished:
+                await_check.require_started()
 
     async def _await_handler(self, handler: Handler, event: object, context: object) -> None:
         with self.scope.await_check as await_check:
@@ -489,3 +504,18 @@ def _check_after_listeners(connection: Any, cleanup: ExitStack) -> None:
 
         for remove_check in sqlalchemy.check_after_listeners(connection):
             cleanup.callback(remove_check)
+
+
+def _require_session(consumer: str, connection: object) -> None:
+    """Raise SettingsError unless `savepoint_commits` works with what `begin` has yielded."""
+    kind: str | None = f"a {type(connection).__module__}.{type(connection).__name__}"
+    if is_sqlalchemy(connection):
+        from postroom.connections.sqlalchemy_savepoints import unsuitable  # noqa: PLC0415
+
+        kind = unsuitable(connection)
+    if kind is not None:
+        raise SettingsError(
+            f"consumer {consumer} cannot use savepoint_commits, because its `begin` yields {kind}; "
+            "pass a `begin` that yields an ordinary SQLAlchemy session, such as "
+            "sessionmaker(engine).begin, or leave the option out"
+        )

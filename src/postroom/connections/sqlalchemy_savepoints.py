@@ -1,0 +1,112 @@
+"""Let a handler's `commit()` and `rollback()` end only a savepoint of the consumer's transaction.
+
+During the handler, the session's own transaction is set aside, and each new one joins it with
+`join_transaction_mode="create_savepoint"`. The session stays the same object, so it keeps its
+class, listeners and `info`, and its place in a scoped session.
+"""
+# ruff: noqa: SLF001
+
+from collections.abc import AsyncIterator, Callable, Iterator
+from contextlib import asynccontextmanager, contextmanager, suppress
+from functools import partial
+from typing import Any
+
+from sqlalchemy import Connection, Engine, event
+from sqlalchemy.orm import Session, SessionTransaction
+from sqlalchemy.util import greenlet_spawn
+
+from postroom.connections.commit_guard import ENDED
+from postroom.connections.sqlalchemy import begin_on_sqlite
+from postroom.connections.sqlalchemy_sessions import (
+    outer_transactions,
+    savepoint_connections,
+    sync_target,
+)
+from postroom.errors import NoTransaction
+
+
+def unsuitable(connection: object) -> str | None:
+    """Name what `begin` has yielded, unless it is a session that can join with savepoints."""
+    session = sync_target(connection)
+    if not isinstance(session, Session):
+        return f"a SQLAlchemy {type(connection).__name__}"
+    return "a session with twophase=True" if session.twophase else None
+
+
+@asynccontextmanager
+async def savepoint_commits(connection: object, *, awaited: bool) -> AsyncIterator[None]:
+    """Surround a handler; what it leaves uncommitted is kept if it returns."""
+    session: Session = sync_target(connection)
+    run = greenlet_spawn if awaited else _call
+    close_state = session._close_state
+    with _transaction_set_aside(session):
+        try:
+            yield
+            session._close_state = close_state  # `close_resets_only=False` makes a close final
+            # This writes the queued puts, and keeps the work from the next handler's rollback.
+            await run(session.commit)
+        except BaseException:
+            with suppress(Exception):  # the consumer's own rollback follows
+                await run(session.rollback)
+            raise
+
+
+async def _call(function: Callable[[], None]) -> None:
+    function()
+
+
+@contextmanager
+def _transaction_set_aside(session: Session) -> Iterator[None]:
+    outer = session._transaction
+    if outer is None:
+        raise NoTransaction(ENDED)
+    during_handler = {
+        "_transaction": None,
+        "_nested_transaction": None,
+        "_trans_context_manager": None,
+        "join_transaction_mode": "create_savepoint",
+        "autobegin": True,
+    }
+    before = {name: getattr(session, name) for name in during_handler}
+    # A session outbox drops its queue at the end of any transaction, and the outer one needs it.
+    queues = {
+        key: value
+        for key, value in session.info.items()
+        if type(value).__module__.startswith("postroom.sessions.")
+    }
+    listener = (session, "after_transaction_create", partial(_join_lazily, outer))
+    event.listen(*listener)
+    outer_transactions[session] = outer
+    vars(session).update(during_handler)
+    try:
+        yield
+    finally:
+        vars(session).update(before)
+        session.info.update(queues)
+        del outer_transactions[session]
+        event.remove(*listener)
+
+
+def _join_lazily(outer: SessionTransaction, _session: Session, inner: SessionTransaction) -> None:
+    """Replace each engine after `get_bind` has chosen it: Flask-SQLAlchemy's ignores `bind`."""
+    if inner.parent is None:
+        vars(inner)["_connection_for_bind"] = partial(_join, outer, inner)
+
+
+def _join(
+    outer: SessionTransaction, inner: SessionTransaction, bind: Engine | Connection, options: Any
+) -> Connection:
+    """Open a savepoint on the outer transaction's connection, so no engine commits early."""
+    if bind not in inner._connections:
+        connection = outer._connection_for_bind(bind, options)
+        if connection._is_autocommit_isolation():  # a second engine, which has no savepoints
+            return connection
+        _, transaction, _, _ = outer._connections[connection]
+        if not transaction.is_active:
+            # The session would begin a real transaction, and commit it without the inbox row.
+            raise NoTransaction(ENDED)
+        begin_on_sqlite(connection)  # or the release of the savepoint would commit
+        savepoint_connections.add(connection)
+        bind, options = connection, None
+    joined: Connection = SessionTransaction._connection_for_bind(inner, bind, options)
+    return joined
