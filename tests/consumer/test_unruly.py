@@ -154,7 +154,7 @@ async def test_a_handler_that_ends_the_transaction_has_failed(simple: Billing, v
 
 
 async def test_a_handler_that_commits_itself_is_told_and_has_one_effect(simple: Billing) -> None:
-    """The inbox row went along with its commit, so the copy is a duplicate."""
+    """The inbox row went along with its commit, so the redelivery runs no handler."""
     simple.invoke = lambda _order, context: context.connection.execute("COMMIT")
     await simple.publish(OrderPlaced("ann", 1))
 
@@ -163,7 +163,7 @@ async def test_a_handler_that_commits_itself_is_told_and_has_one_effect(simple: 
     assert simple.effects() == [("ann", 1)]
     (failed,) = [event for event in simple.events if isinstance(event, events.HandlerFailed)]
     assert "leave that to the consumer" in failed.error
-    assert simple.count(events.Duplicate) == 1
+    assert (simple.count(events.Committed), simple.count(events.Duplicate)) == (1, 0)
 
 
 async def test_a_full_disk_in_a_put_of_two_is_an_outage(simple: Billing) -> None:

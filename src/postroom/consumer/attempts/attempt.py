@@ -208,6 +208,12 @@ class Attempts:
     async def _conclude(self, attempt: Attempt, outcome: AttemptOutcome) -> AttemptOutcome:
         """Apply the policy `ignore`, report a commit, and take back a counted start."""
         message = attempt.message
+        # The inbox row that a handler has committed would make the message its own duplicate.
+        # A broker that does the retries is still told of the failure, and so is a test harness.
+        has_failed = isinstance(outcome, Failed) and self._options.mode != "broker"
+        may_be_handled = has_failed or outcome is Result.DUPLICATE
+        if may_be_handled and self._deduplicator.take_own_commit(message):
+            outcome = Result.DONE
         # `ignore` never applies to Unavailable: ignoring an outage would lose the effect.
         if isinstance(outcome, Failed) and self.failures.is_ignored(message, outcome.error):
             attempt.is_ignored = True

@@ -6,20 +6,21 @@ commits by itself and then fails leaves a row for half an effect, and every retr
 
 import asyncio
 from collections.abc import Sequence
+from contextlib import suppress
 from dataclasses import dataclass, field
 from typing import NamedTuple, overload
 
 from postroom._internal.cache import BoundedCache
 from postroom._internal.observers import Observers
 from postroom._internal.tasks import timeout_after, to_its_end
-from postroom.connections.commit_guard import CommitGuard, check_and_guard
+from postroom.connections.commit_guard import ENDED, CommitGuard, check_and_guard
 from postroom.connections.transaction import JoinedTransaction
 from postroom.consumer.attempts.stopped_messages import StoppedMessages
 from postroom.consumer.failures import LeaseLostError, hide_if_sensitive, reason_of, warning
 from postroom.consumer.options import ConsumerOptions
 from postroom.consumer.result import Result
 from postroom.consumer.transactions.database import ConsumerDatabase, checks_of
-from postroom.consumer.transactions.executor import Transaction
+from postroom.consumer.transactions.executor import Transaction, statement_work
 from postroom.consumer.versions import VersionGapError, VersionTracker
 from postroom.errors import HandlerTimeout, NoTransaction, StoreUnavailable
 from postroom.events import Handling, RolledBack
@@ -100,6 +101,8 @@ class Deduplicator:
         """By id, until `unmark` succeeds; an evicted message would be skipped as a duplicate."""
         self._stopped = BoundedCache[str, str]()
         """By id: why a handler must not run again (EndedByHandler); an evicted one is retried."""
+        self._committed = BoundedCache[str, None]()
+        """Ids that a handler has committed, until reported; an evicted one counts as duplicate."""
         self._repeats_commits = options.errors.get(NoTransaction) == "retry"
         self._warned_of_commit = False
 
@@ -190,6 +193,7 @@ class Deduplicator:
         progress.started.append((guard, messages))
         consumer = self._options.name
         for message in messages:
+            self._committed.pop(message.id, None)  # it is being reprocessed
             self._observers.emit(Handling(consumer=consumer, message=message, handler=name))
 
     def note_commit(self, progress: Progress) -> None:
@@ -221,6 +225,30 @@ class Deduplicator:
             )
         if exposed and (self._database.stopping or is_cancelled()):
             await to_its_end(self._unmark_before_exit(exposed))
+        elif isinstance(error, NoTransaction) and progress.started:
+            await self._note_own_commit(progress)
+
+    async def _note_own_commit(self, progress: Progress) -> None:
+        """Record the messages whose inbox rows and whole effects the last handler has committed."""
+        guard, _ = progress.started[-1]
+        if guard is None or not guard.ended_by_handler:
+            return
+        # `unmark` counts only this attempt's rows: after a rollback, a copy may have its own.
+        count_own_rows = statement_work(self._options.store.unmark(guard.mark))
+        with suppress(Exception):  # only the report depends on it
+            async with timeout_after(_CLEANUP_SECONDS):
+                if await self._database.executor.dry_run(count_own_rows):
+                    messages = (each for _, started in progress.started for each in started)
+                    marked = filter(self._options.handlers.uses_inbox, messages)
+                    self._committed.update((message.id, None) for message in marked)
+
+    def take_own_commit(self, message: Message) -> bool:
+        """Return True, once and with a warning, if a handler has committed the message."""
+        if message.id not in self._committed:
+            return False
+        self._committed.pop(message.id)
+        self._warn(f"a handler ended its transaction and returned: {ENDED}", _COMMIT_FIX)
+        return True
 
     async def unmark(self, message: Message) -> None:
         """Delete the message's inbox row if its handler committed it and then failed.
