@@ -483,6 +483,7 @@ def test_tasks_and_the_harness(tmp_path):
     def handle(order, context):
         create(context.connection, order)
         bill.defer(context, order.number + 10)
+        app.put(context.connection, Invoiced("ann", 1))  # not late: the consumer commits it
 
     with Harness(app) as harness:
         harness.check_handler(billing, OrderPlaced("ann", 1))
