@@ -22,12 +22,16 @@ OUTBOX = "postroom-outbox"
 POSITION = "postroom-broker-position"
 """Where a message was in its broker; a consumer adds it when it stores the message."""
 
+DESTINATION = "postroom-destination"
+"""The existing queue or SNS topic that a message came by, if that is not its topic."""
+
 TraceHeaders = tuple[str, str]
 """A well-formed `traceparent`, and its `tracestate` or an empty string."""
 
 _TASK_LABELS = frozenset({"task-tick", "task-error", "task-key"})
 _LABELS = _TASK_LABELS.union(
-    {"postroom-seq", "postroom-epoch", "postroom-cloudevent", OUTBOX, POSITION, REPLAY, REPROCESS}
+    {"postroom-seq", "postroom-epoch", "postroom-cloudevent", OUTBOX, REPLAY, REPROCESS},
+    {POSITION, DESTINATION},
 )
 """Headers that Postroom adds to one message; they must not be copied to another."""
 _EVENT_ID = "ce-id"

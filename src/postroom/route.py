@@ -2,13 +2,13 @@
 
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
-from fnmatch import fnmatchcase
 from functools import lru_cache
 from typing import Literal
 
 from postroom._internal.arguments import check_arguments, check_fields
 from postroom._internal.cloudevents import is_source
 from postroom._internal.combinations import warn_once
+from postroom._internal.patterns import check_globs, matches_glob
 from postroom.broker import Destination, DestinationWriter
 from postroom.errors import SettingsError
 from postroom.message import Message
@@ -55,7 +55,7 @@ class Route:
 
     name: str = "default"
     types: tuple[str, ...] = ("*",)
-    """Names or patterns (`shop.*`) of message types."""
+    """Names or patterns of message types; `*` is any text, including dots."""
     topic: str | None = None
     """The destination topic; None uses the type name."""
     broker: str = DEFAULT_BROKER
@@ -135,6 +135,7 @@ class Route:
                 f"cloudevents: {self.cloudevents!r} is not a valid event source; use a URI without "
                 "spaces, such as https://example.com/shop"
             )
+        check_globs(f"route {self.name}", self.types)
         self._check_parking()
         self._check_destination()
         if not self.external:
@@ -227,27 +228,10 @@ class Routes:
             if consumer and colon:
                 return _local_route(consumer)
         for route in self._routes.values():
-            if any(fnmatchcase(name, pattern) for pattern in route.types):
+            if matches_glob(route.types, name):
                 return route
         return None
 
     def named(self, name: str) -> Route | None:
         """Return the route of that name."""
         return self._routes.get(name)
-
-
-def is_pattern(name: str) -> bool:
-    """Return whether a handler's type or topic has `*` or `#` as a word between dots."""
-    return not {"*", "#"}.isdisjoint(name.split("."))
-
-
-def matches_pattern(pattern: str, name: str) -> bool:
-    """Match as an AMQP topic exchange does: `*` is one word, and `#` any number of words."""
-    words = name.split(".")
-    positions = {0}
-    for part in pattern.split("."):
-        if part == "#" and positions:
-            positions = set(range(min(positions), len(words) + 1))
-        else:
-            positions = {at + 1 for at in positions if at < len(words) and part in {"*", words[at]}}
-    return len(words) in positions

@@ -28,6 +28,7 @@ from postroom import (
     ids,
     message,
 )
+from postroom._internal.patterns import matches_pattern
 from postroom.broker import Sample
 from postroom.codecs.decoding import TEXT_FIELDS
 from postroom.connections import sqlite3_transactions
@@ -37,7 +38,7 @@ from postroom.consumer.receiving.identity import identity_error
 from postroom.consumer.receiving.ordering import slot_of
 from postroom.errors import SettingsError, Undecodable, UnknownType
 from postroom.operations import Operations, Selection
-from postroom.route import Routes, matches_pattern
+from postroom.route import Routes
 from postroom.testing.delivering import deliver
 from postroom.testing.handler_check import check_handler_async
 from tests.consumer.conftest import SHORT, numbers

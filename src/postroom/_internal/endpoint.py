@@ -3,6 +3,8 @@
 from dataclasses import dataclass, field
 from urllib.parse import urlsplit
 
+from postroom._internal.patterns import check_globs
+
 
 @dataclass(frozen=True, slots=True)
 class Endpoint:
@@ -29,6 +31,7 @@ class Endpoint:
             raise ValueError(f"endpoint {self.name!r} needs either secret or secret_env")
         if isinstance(self.types, str):
             raise TypeError(f"types must be a tuple, such as ({self.types!r},)")
+        check_globs(f"endpoint {self.name}", self.types)
         if not isinstance(self.concurrency, int) or self.concurrency < 1:
             raise ValueError(f"endpoint {self.name!r} needs a concurrency of 1 or more")
 

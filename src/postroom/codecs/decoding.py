@@ -193,6 +193,11 @@ class Body:
         self.codec: Codec | None = None
         """Reads the payload, if that is not JSON."""
 
+    @property
+    def is_parsed(self) -> bool:
+        """Whether a rule has read it, so that another `codec` would have no effect."""
+        return self._data is not None
+
     def text_at(self, path: str) -> str | None:
         """Return the string or number at a dotted path, if there is one. Raises Undecodable."""
         if self._data is None and self._message.payload:

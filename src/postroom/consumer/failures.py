@@ -96,7 +96,7 @@ class FailurePolicy:
 
     def for_message(self, message: Message, handlers: Handlers) -> "FailurePolicy":
         """Return the policy with the options of the message's task, if it is a call."""
-        task = handlers.task_of(message)
+        task = handlers.matcher.task_of(message)
         if task is None and not handlers.lacks_task(message):
             return self
         own = {} if task is None else task.errors

@@ -10,28 +10,28 @@ from contextlib import nullcontext
 from dataclasses import dataclass, field, replace
 from datetime import timedelta
 from functools import update_wrapper, wraps
-from typing import TYPE_CHECKING, Any, Generic, NamedTuple, NoReturn, TypeVar, Unpack
+from typing import TYPE_CHECKING, Any, Generic, NoReturn, TypeVar, Unpack
 
 from postroom._internal.arguments import check_arguments, check_run
 from postroom._internal.clock import check_span
 from postroom._internal.durations import Duration, to_timedelta
-from postroom._internal.reserved_rows import NO_HANDLER
-from postroom.broker import Source
 from postroom.chain import OUTBOX
-from postroom.codecs import PutOptions, decode
+from postroom.codecs import PutOptions
 from postroom.codecs.encoding import may_block
-from postroom.codecs.foreign import MAX_DECOMPRESSED, envelope_types
+from postroom.codecs.foreign import MAX_DECOMPRESSED
 from postroom.codecs.serializers import codec_of
 from postroom.connections import AsyncConnection, SyncConnection
 from postroom.connections.await_check import AwaitCheck, must_await
 from postroom.connections.call_scope import CallScope, OpenCall, no_call_sessions
+from postroom.consumer.matching import Matcher
+from postroom.consumer.registration import Handler, Registration
 from postroom.consumer.scope import ContextScope, guard_connection
-from postroom.consumer.task_rules import HOOK_SUFFIX, MODULE, TaskRules
+from postroom.consumer.task_rules import HOOK_SUFFIX, TaskRules
 from postroom.errors import SettingsError, UnknownType, printable
-from postroom.message import Codec, Message, MessageType, made_at, message_type
+from postroom.message import Codec, Message, MessageType, message_type
 from postroom.outbox import Outbox, PreparedPut, SyncOutbox, in_codec_thread, prepare_put
 from postroom.retry import RetryAfter
-from postroom.route import Routes, is_pattern, matches_pattern, task_name
+from postroom.route import task_name
 from postroom.tracing import NO_SPAN, ProcessSpan
 
 T = TypeVar("T")
@@ -240,9 +240,7 @@ def store_of_context(context: Any) -> object:
     return getattr(encoder, "store", None)
 
 
-Handler = Callable[[Any, Any], Any]
 Middleware = Callable[[Any], object]
-_TYPE_HINT = "; if its type is in a header or the body, set `type_from` on the consumer"
 SHORTEST_TIMEOUT = timedelta(milliseconds=1)
 
 UNEVALUATED: dict[str, Any] = {}
@@ -253,57 +251,12 @@ if sys.version_info >= (3, 14):
     UNEVALUATED = {"annotation_format": Format.FORWARDREF}
 
 
-@dataclass(frozen=True, slots=True)
-class Registration:
-    """A handler and its options."""
-
-    handler: Handler
-    into: type | None
-    name: str
-    timeout: timedelta | None
-    transaction: bool
-    inbox: bool
-    is_async: bool
-    time_limit: timedelta | None = None
-    declared: MessageType | None = None
-    """What `into` declares, if that includes a key, a version or sensitivity."""
-    codec: Codec | None = None
-
-    async def event_of(self, message: Message, max_bytes: int) -> object:
-        """Like `decode`, but a blocking codec runs in a thread."""
-        if self.codec is None or not self.codec.blocking:
-            return self.decode(message, max_bytes)
-        return await in_codec_thread(lambda: self.decode(message, max_bytes))
-
-    def decode(self, message: Message, max_bytes: int) -> object:
-        """Return the event that the handler takes; raises like `Handlers.of`."""
-        if self.into is None:
-            return private_copy(message)
-        return decode(message, self.into, max_bytes=max_bytes)
-
-
-class KeyedType(NamedTuple):
-    """A handled type that declares a key."""
-
-    key: str
-    topic: str
-    explicit: bool
-    """Whether the topic was set explicitly."""
-
-
 class Handlers:
-    """Handlers by type name."""
+    """What a consumer has registered; its `matcher` decides which handler gets a message."""
 
     def __init__(self) -> None:
         """Start with no handlers."""
-        self._table: dict[str, Registration] = {}
-        self._topics: list[tuple[str | None, tuple[str, ...]]] = []
-        self._untyped: dict[str, Registration | None] = {}
-        """By topic: the handler for untyped messages; None if the topic has several types."""
-        self._keyed: list[tuple[str, str, str | None]] = []
-        self._patterns: list[str] = []
-        """The types with wildcards, the most specific first."""
-        self._prefix = ""
+        self.registrations: list[Registration] = []
         self.has_declarations = False
         """Whether a handler's class declares a key, a version or sensitivity."""
         self.codecs: list[Codec] = []
@@ -317,6 +270,7 @@ class Handlers:
         """Whether a consumer has started; it reads topics and handler kinds only once."""
         self.tasks: dict[str, TaskRules] = {}
         """By message type, for the handlers that are tasks."""
+        self.matcher = Matcher(self.tasks)
         self.name_headers: dict[str, str] = {}
         """By message type: the header that names the task, where one handler runs them all."""
         self.puts_ticks = True
@@ -329,16 +283,16 @@ class Handlers:
 
     def __iter__(self) -> Iterator[Handler]:
         """Iterate over the handlers."""
-        return (registration.handler for registration in self._table.values())
+        return (registration.handler for registration in self.registrations)
 
     @property
     def declares_keys(self) -> bool:
         """Whether a handler's class declares a key."""
-        return any(entry.declared and entry.declared.key for entry in self._table.values())
+        return any(entry.declared and entry.declared.key for entry in self.registrations)
 
     def transactional(self) -> Iterator[Handler]:
         """Iterate over the handlers that run in a transaction."""
-        return (entry.handler for entry in self._table.values() if entry.transaction)
+        return (entry.handler for entry in self.registrations if entry.transaction)
 
     def uses_inbox(self, message: Message) -> bool:
         """Return whether the message gets an inbox row."""
@@ -354,8 +308,12 @@ class Handlers:
     def without_inbox(self) -> "Handlers":
         """Return the same handlers with `inbox=False`."""
         handlers = copy.copy(self)
-        table = {name: replace(entry, inbox=False) for name, entry in self._table.items()}
-        handlers._table, handlers.skips_inbox = table, True  # noqa: SLF001 - a copy of this object
+        handlers.skips_inbox = True
+        handlers.registrations = [replace(entry, inbox=False) for entry in self.registrations]
+        handlers.matcher = Matcher(self.tasks)
+        handlers.matcher.prefix = self.matcher.prefix
+        for registration in handlers.registrations:
+            handlers.matcher.add(registration)
         return handlers
 
     def without_ticks(self) -> "Handlers":
@@ -366,7 +324,7 @@ class Handlers:
 
     def sensitive_types(self) -> list[str]:
         """Return the names of the handled types and tasks that are declared as sensitive."""
-        classes = (entry.into for entry in self._table.values() if entry.into is not None)
+        classes = (entry.into for entry in self.registrations if entry.into is not None)
         declared = filter(None, map(message_type, classes))
         names = [kind.name for kind in declared if kind.sensitive]
         return names + [name for name, task in self.tasks.items() if task.sensitive]
@@ -374,32 +332,13 @@ class Handlers:
     def of_tenant(self, tenant: str) -> "Handlers":
         """Return the same handlers, for the topics of this tenant."""
         handlers = copy.copy(self)
-        handlers._prefix = f"{tenant}."  # noqa: SLF001 - a copy of this object
+        handlers.matcher = copy.copy(self.matcher)
+        handlers.matcher.prefix = f"{tenant}."
         return handlers
 
     def types(self) -> Iterator[tuple[str, str | None]]:
         """Yield each handled type's current name, and the topic given for it."""
-        return ((names[0], topic) for topic, names in self._topics)
-
-    def topics(self, routes: Routes, source: Source) -> tuple[str, ...]:
-        """Return the topics of the handled types, in registration order.
-
-        A topic given at registration takes precedence over the topic of the type's route. The
-        topics of the source replace all but those given at registration.
-        """
-        topics = dict.fromkeys(self._prefix + topic for topic in source.topics)
-        for topic, names in self._topics:
-            for name in names if topic or not source.topics else ():
-                topics[self._prefix + (topic or _routed_topic(name, routes, source))] = None
-        return tuple(topics)
-
-    def keyed(self, routes: Routes) -> Iterator[KeyedType]:
-        """Yield the types that declare a key."""
-        for name, key, topic in self._keyed:
-            route = routes.of_type(name)
-            if route is None or route.uses_broker:
-                chosen = topic or (route.topic if route else None)
-                yield KeyedType(key, chosen or name, explicit=bool(chosen))
+        return ((entry.types[0], entry.topic) for entry in self.registrations)
 
     def require_incomplete(self) -> None:
         """Refuse a registration that a running consumer would not see."""
@@ -431,6 +370,7 @@ class Handlers:
         time_limit = _checked_limit("time_limit", time_limit)
         call = with_context(handler)
         names: tuple[str, ...]
+        key_field = None
         if isinstance(kind, str):
             names = (kind,)
         else:
@@ -443,32 +383,25 @@ class Handlers:
             names = declared.names
             into = into or kind
             topic = topic or declared.topic or None
-            if declared.key is not None:
-                self._keyed.append((declared.name, declared.key, topic))
+            key_field = declared.key
         function = getattr(handler, "func", handler)  # a partial has no name of its own
         registration = Registration(
-            call,
-            into,
-            function_name(function),
-            timeout,
-            transaction,
-            inbox,
-            is_async(call),
-            time_limit,
-            _declared(into),
-            codec_of(into),
+            types=names,
+            topic=topic,
+            key_field=key_field,
+            handler=call,
+            into=into,
+            name=function_name(function),
+            timeout=timeout,
+            transaction=transaction,
+            inbox=inbox,
+            is_async=is_async(call),
+            time_limit=time_limit,
+            declared=_declared(into),
+            codec=codec_of(into),
         )
-        for name in names:
-            if name in self._table:
-                raise SettingsError(
-                    f"two handlers take {name}; a consumer can have only one per type"
-                )
-            self._table[name] = registration
-        if topic is not None:
-            self._untyped[topic] = None if topic in self._untyped else registration
-        self._topics.append((topic, names))
-        self._patterns += filter(is_pattern, names)
-        self._patterns.sort(key=lambda name: (name.count("#"), -len(name.replace("*", ""))))
+        self.matcher.add(registration)
+        self.registrations.append(registration)
         self.has_declarations |= registration.declared is not None
         if registration.codec is not None and registration.codec not in self.codecs:
             self.codecs.append(registration.codec)
@@ -478,7 +411,6 @@ class Handlers:
     def of(self, message: Message, max_bytes: int = MAX_DECOMPRESSED) -> tuple[Handler, object]:
         """Return the message's handler and the decoded event.
 
-        A message without a type goes to the handler registered for its topic, if there is only one.
         Raises UnknownType for a type or revision that a newer deployment may handle, and
         Undecodable for a payload that none can read.
         """
@@ -491,13 +423,7 @@ class Handlers:
 
     def unknown_type(self, message: Message) -> UnknownType:
         """Return the error for a message that no handler takes."""
-        kind = message.type or ", ".join(envelope_types(message)) or _no_type(message)
-        if not self.tasks:
-            is_untyped = kind == message.topic and made_at(message.id) is None
-            return UnknownType(f"{NO_HANDLER}{kind}{_TYPE_HINT if is_untyped else ''}")
-        from postroom.consumer.task_lookup import explain_unknown  # noqa: PLC0415 - rarely needed
-
-        return UnknownType(f"{NO_HANDLER}{kind}; {explain_unknown(self.tasks.values(), message)}")
+        return self.matcher.unknown_type(message)
 
     def rename_task(self, task: TaskRules, name: str, message_type: str) -> None:
         """Change the name and the type of a task, and those of its hook."""
@@ -510,17 +436,10 @@ class Handlers:
         task.name, task.message_type = name, message_type
         if self.tasks.get(previous) is task:
             self.tasks[message_type] = self.tasks.pop(previous)
-            self._table[message_type] = self._table.pop(previous)
-            self._topics[self._topics.index((None, (previous,)))] = (None, (message_type,))
-
-    def task_of(self, message: Message) -> TaskRules | None:
-        """Return the task or hook that runs the message, if there is one."""
-        task = self.tasks.get(message.type)
-        if not self.tasks or (task and message.headers.get(MODULE) == task.module):
-            return task
-        from postroom.consumer.task_lookup import find_task  # noqa: PLC0415 - rarely needed
-
-        return find_task(self.tasks.values(), message)
+            registration = self.matcher.pop_task(previous)
+            renamed = replace(registration, types=(message_type,))
+            self.matcher.add(renamed)
+            self.registrations[self.registrations.index(registration)] = renamed
 
     def lacks_task(self, message: Message) -> bool:
         """Return whether the message is the call of a task that only other workers may have."""
@@ -533,7 +452,11 @@ class Handlers:
 
     def names(self) -> dict[str, str]:
         """Return the name of the task or function that handles each type."""
-        names = {kind: entry.name for kind, entry in self._table.items()}
+        functions: dict[str, dict[str, None]] = {}
+        for entry in self.registrations:
+            for kind in entry.types:
+                functions.setdefault(kind, {})[entry.name] = None
+        names = {kind: ", ".join(functions[kind]) for kind in functions}
         return names | {kind: task.name for kind, task in self.tasks.items() if kind in names}
 
     def module_of(self, message_type: str) -> str | None:
@@ -544,79 +467,27 @@ class Handlers:
     def type_of(self, message: Message) -> str:
         """Return the type for which the message's handler was registered."""
         registration = self.find(message)
-        if registration is None or self._table.get(message.type) is registration:
+        if registration is None or message.type in registration.types:
             return message.type
-        return next(
-            kind for kind, entry in self._table.items() if entry.handler is registration.handler
-        )
+        return registration.types[0]
 
     def name_of(self, message: Message) -> str:
         """Return the name of the message's task or function."""
         header = self.name_headers.get(message.type)
         if header is not None and message.headers.get(header):
             return printable(message.headers[header])
-        task = self.task_of(message)
+        task = self.matcher.task_of(message)
         return task.name if task is not None else self.name_and_timeout(message)[0]
 
     def time_limits(self, default: timedelta | None) -> set[float]:
         """Return the time limits that apply to any handler, in seconds."""
-        limits = (entry.time_limit or default for entry in self._table.values())
+        limits = (entry.time_limit or default for entry in self.registrations)
         return {limit.total_seconds() for limit in limits if limit is not None}
 
     def find(self, message: Message) -> Registration | None:
         """Return the message's handler and its options; None if no handler takes it."""
-        kind = message.type or message.topic
-        registration = self._table.get(kind)
-        task = self.tasks.get(kind)
-        if task is not None and message.headers.get(MODULE) == task.module:
-            return registration
-        if task is not None or (registration is None and self.tasks):
-            task = self.task_of(message)
-            registration = None if task is None else self._table[task.message_type]
-        if registration is not None:
-            return registration
-        # Drivers name a message without a type after its topic.
-        if kind == message.topic:
-            listed = (self._table[name] for name in envelope_types(message) if name in self._table)
-            registration = self._untyped.get(kind.removeprefix(self._prefix)) or next(listed, None)
-        return registration or self._by_pattern(kind)
-
-    def binary_codec(self, message: Message) -> Codec | None:
-        """Return the codec that reads the message, unless it is JSON.
-
-        Before its type is known, that is the codec of all classes, if they share one.
-        """
-        registration = self.find(message)
-        candidates = self._table.values() if registration is None else [registration]
-        codecs = [candidate.codec for candidate in candidates if candidate.into is not None]
-        codec = codecs[0] if codecs and codecs.count(codecs[0]) == len(codecs) else None
-        return None if codec is None or codec.is_json else codec
-
-    def codecs_of_topic(self, topic: str) -> list[Codec | None]:
-        """Return the codecs of the handlers' classes for this topic.
-
-        If no class has this topic, the classes without a topic apply. If there are none, and no
-        handler has this topic, all classes apply.
-        """
-        topic = topic.removeprefix(self._prefix)
-        named = []
-        unnamed = []
-        for its_topic, names in self._topics:
-            if topic == its_topic or topic in names:
-                named.append(self._table[names[0]])
-            elif its_topic is None:
-                unnamed.append(self._table[names[0]])
-        for registrations in (named, unnamed, () if named else self._table.values()):
-            codecs = [entry.codec for entry in registrations if entry.into not in {None, bytes}]
-            if codecs:
-                return codecs
-        return []
-
-    def _by_pattern(self, kind: str) -> Registration | None:
-        for pattern in self._patterns if task_name(kind) is None else ():
-            if matches_pattern(pattern, kind):
-                return self._table[pattern]
-        return None
+        match = self.matcher.match(message)
+        return None if match is None else match.registration
 
 
 def _declared(into: type | None) -> MessageType | None:
@@ -631,18 +502,6 @@ def _checked_limit(name: str, given: Duration | None) -> timedelta | None:
     limit = to_timedelta(name, given, SettingsError)
     check_span(name, limit, least=SHORTEST_TIMEOUT)
     return limit
-
-
-def private_copy(message: Message) -> Message:
-    """Return the message with headers whose changes reach no retry and no dead letter."""
-    headers = message.headers
-    return message.with_headers(headers.copy()) if isinstance(headers, dict) else message
-
-
-def _no_type(message: Message) -> str:
-    if message.topic:
-        return f"a message without a type from the topic {message.topic}"
-    return "a message without a type or topic; set `type_from`, or have the sender set a type"
 
 
 def require_types(types: Sequence[object]) -> None:
@@ -778,16 +637,3 @@ def batch_context(contexts: Sequence[Any]) -> object:
     """Return the context of a batch handler, given those of its events."""
     kind = BatchContext if isinstance(contexts[0], Context) else AsyncBatchContext
     return kind(connection=contexts[0].connection, each=contexts)
-
-
-def _routed_topic(name: str, routes: Routes, source: Source) -> str:
-    """Return the topic of the type's route if the source reads that route, or else its name."""
-    route = routes.of_type(name)
-    if route is None or not route.topic:
-        return name
-    has_unknown_bindings = source.queue and not source.exchanges
-    if not route.destination or has_unknown_bindings:
-        return route.topic
-    destination = route.destination.name_for(name, route.topic)
-    is_read = destination in {*source.exchanges, source.queue, source.stream}
-    return route.topic if is_read else name

@@ -11,7 +11,6 @@ from typing import Any
 
 from postroom.consumer.handlers import (
     BatchHandler,
-    Handler,
     Handlers,
     Middleware,
     accepts,
@@ -20,6 +19,7 @@ from postroom.consumer.handlers import (
     is_async,
     require_run,
 )
+from postroom.consumer.registration import Handler
 from postroom.errors import SettingsError
 
 _FORM = "write a function that takes the context, and has one `yield` where the handler runs"

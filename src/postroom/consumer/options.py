@@ -11,6 +11,7 @@ from postroom._internal.clock import Clock, SystemClock, check_span
 from postroom._internal.combinations import warn_once
 from postroom._internal.derived_ids import DerivedIds
 from postroom._internal.durations import Duration, convert_durations
+from postroom._internal.patterns import is_pattern, matches_pattern
 from postroom.broker import Source, SourceReader, TopicsIntroduced
 from postroom.connections.protocols import BEGIN_HINT
 from postroom.consumer.decorators import (
@@ -29,13 +30,14 @@ from postroom.consumer.handlers import (
 from postroom.consumer.middleware import as_middleware
 from postroom.consumer.rate_limit import RateLimit
 from postroom.consumer.result import Action
+from postroom.consumer.topics import subscribed_topics
 from postroom.consumer.versions import IgnoreStale, ParkGaps
 from postroom.errors import SettingsError
 from postroom.events import Observer
 from postroom.ids import Ids, Rule, native, own
 from postroom.message import Limits, Message
 from postroom.retry import Backoff, RetryPolicy
-from postroom.route import DEFAULT_BROKER, Routes, is_pattern, matches_pattern
+from postroom.route import DEFAULT_BROKER, Routes
 from postroom.store import HandlerChecks, TokenBuckets, Writer
 
 if TYPE_CHECKING:
@@ -384,7 +386,7 @@ class ConsumerOptions:
     @property
     def topics(self) -> tuple[str, ...]:
         """The topics that it subscribes to."""
-        return self.handlers.topics(self.routes or Routes(), self.source)
+        return subscribed_topics(self.handlers, self.routes or Routes(), self.source)
 
     def subscribes_to(self, topic: str) -> bool:
         """Return whether one of its topics is this one, or a pattern that matches it."""
@@ -467,6 +469,7 @@ class ConsumerOptions:
         the route's, then the type name. `timeout` and `time_limit` override the consumer's.
 
         A name may be a pattern, in which `*` is one word between dots and `#` any number of words.
+        A type can have several handlers if each has another `topic`.
 
         With `transaction=False` it holds no connection, takes a `CallContext` or an
         `AsyncCallContext`, and is called at least once. With `inbox=False` no inbox row is written,

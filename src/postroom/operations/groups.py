@@ -3,11 +3,14 @@
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import replace
 
+from postroom._internal.patterns import matches_pattern
 from postroom.app import Postroom
-from postroom.broker import Destination, DestinationWriter, QueueStatus
+from postroom.broker import Destination, DestinationWriter, QueueStatus, Source
+from postroom.chain import DESTINATION
 from postroom.consumer import Consumer
+from postroom.consumer.matching import Match
 from postroom.message import Message
-from postroom.route import DEFAULT_BROKER, Route, Routes, matches_pattern
+from postroom.route import DEFAULT_BROKER, Route, Routes
 
 
 def tenant_of_group(group: str) -> str | None:
@@ -154,5 +157,22 @@ def has_handler(
     """Return whether an outbox row with these fields reaches one of the consumer's handlers."""
     route = postroom.routes.named(route_name)
     message = Message(type=kind, topic=published_topic(postroom, route, topic), payload=b"")
-    handler, _ = consumer.handlers.name_and_timeout(message)
-    return bool(handler) and receives(postroom, consumer, route, message)
+    match = match_of_row(consumer, route, message)
+    return match is not None and receives(postroom, consumer, route, message)
+
+
+def match_of_row(consumer: Consumer, route: Route | None, message: Message) -> Match | None:
+    """Return the handler that an outbox's message would get; it has its published topic."""
+    if route is not None and consumer.name in route.consumers:
+        return consumer.handlers.matcher.match(message)
+    if route is not None and (route.queue or route.stream):
+        name = route.destination.name_for(message.type, message.topic)
+        queue_name = name.rpartition("/")[2].removesuffix(".fifo") if route.queue else name
+        message = message.with_headers({**message.headers, DESTINATION: queue_name})
+    return match_of_delivery(consumer, message)
+
+
+def match_of_delivery(consumer: Consumer, message: Message) -> Match | None:
+    """Return the handler of a message from the broker, which has the type by any `type_from`."""
+    by_origin = consumer.source != Source() and consumer.type_from is None
+    return consumer.handlers.matcher.match(message, by_origin=by_origin)

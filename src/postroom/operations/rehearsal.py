@@ -3,26 +3,27 @@
 from collections import Counter
 from collections.abc import Callable, Collection, Sequence
 from dataclasses import dataclass, replace
-from fnmatch import fnmatchcase
 from functools import partial
 from typing import Literal
 
+from postroom._internal.patterns import check_globs, matches_glob
 from postroom._internal.skip_advice import rule_advice
 from postroom.broker import Keeper, Sample, Sampler, Source
 from postroom.consumer import Consumer
 from postroom.consumer.failures import hide_if_sensitive, reason_of
+from postroom.consumer.matching import MatchRule
 from postroom.consumer.receiving.identifier import Identifier
 from postroom.consumer.receiving.identity import identity_error
 from postroom.consumer.receiving.rules import UnidentifiedError
 from postroom.errors import BrokerUnavailable, CodecUnavailable, Undecodable, UnknownType
 from postroom.message import Entry, Message, State
 from postroom.operations.dead.sources import BrokerSource
-from postroom.operations.groups import published_topic, receives
+from postroom.operations.groups import match_of_delivery, match_of_row, published_topic, receives
 from postroom.operations.notices import Notice, counted, first_line
 from postroom.operations.passive import can_browse
 from postroom.operations.selection import scan_rows
 from postroom.operations.sources import Database, Sources
-from postroom.route import type_title
+from postroom.route import Route, type_title
 from postroom.store import Query, consumer_of
 
 _PAGE = 200
@@ -45,6 +46,8 @@ class RehearsedType:
     example_id: str
     error: str | None
     """That of the example."""
+    matched_by: MatchRule | None = None
+    """The rule that chose the example's handler."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -59,6 +62,8 @@ class RehearsedMessage:
     handler: str | None
     result: Verdict
     error: str | None
+    matched_by: MatchRule | None = None
+    """The rule that chose the handler."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -88,6 +93,7 @@ class Rehearser:
         """`receivers` are all consumers of the outbox; `sources` has those whose inbox is read."""
         self._sources = sources
         self._receivers = [consumer.within(sources.postroom.routes) for consumer in receivers]
+        check_globs("--ignore", ignore)
         self._ignore = ignore
         self._has_ignored = False
         self._types: dict[tuple[str, str | None, Verdict], RehearsedType] = {}
@@ -238,14 +244,16 @@ class Rehearser:
         identifier = Identifier(consumer, warn)
         deliveries = [await identifier.run(partial(identifier.of_sample, each)) for each in samples]
         useless_rule = _useless_rule(identifier)
-        for delivery in deliveries:
+        for sample, delivery in zip(samples, deliveries, strict=True):
             message = delivery.message
             if self._is_left_out(message):
                 continue
             result, error = await self._judge(consumer, message, identity_error(delivery))
             if useless_rule and message.payload and result in {"ok", "duplicate"}:
                 result, error = "unidentified", useless_rule
-            self._count(consumer, message, "sampled", result, error)
+            # The rules `topic` and `destination` have replaced the type of `message`.
+            rule = _rule_of(consumer, message if consumer.type_from else sample.message)
+            self._count(consumer, message, "sampled", result, error, rule=rule)
             self._messages.append(
                 RehearsedMessage(
                     consumer=consumer.name,
@@ -256,6 +264,7 @@ class Rehearser:
                     handler=consumer.handlers.name_of(message) or None,
                     result=result,
                     error=error and first_line(error),
+                    matched_by=rule,
                 )
             )
 
@@ -279,17 +288,17 @@ class Rehearser:
     async def _add_row(self, database: Database, row: Entry) -> None:
         postroom, message = self._sources.postroom, row.message
         consumers: Sequence[Consumer | None] = ()
+        route = postroom.routes.named(row.route)
         if (name := consumer_of(row.route)) is not None:
             if not (consumers := [named for named in self._receivers if named.name == name]):
                 self._unnamed[name] += 1
         elif database is self._sources.main:
-            route = postroom.routes.named(row.route)
             message = replace(message, topic=published_topic(postroom, route, message.topic))
             subscribers = [
                 named for named in self._receivers if receives(postroom, named, route, message)
             ]
             if route is not None and route.destination and not row.unreadable:
-                consumers = [named for named in subscribers if _must_decode(named, message)]
+                consumers = [named for named in subscribers if _must_decode(named, route, message)]
                 if not consumers and not self._is_left_out(message):
                     self._for_others[route.name] += 1
             else:
@@ -297,7 +306,11 @@ class Rehearser:
         for consumer in consumers:
             if consumer is None or name is None:
                 typed = await self._as_typed_by(consumer, message)
-                await self._add(consumer, typed, row.state, row.unreadable)
+                match = None if consumer is None else match_of_row(consumer, route, typed)
+                if match is not None and match.type is not None:
+                    typed = replace(typed, type=match.type)
+                rule = None if match is None else match.rule
+                await self._add(consumer, typed, row.state, row.unreadable, rule)
             else:
                 await self._add_stored(consumer, row)
 
@@ -324,16 +337,20 @@ class Rehearser:
             )
 
     async def _add(
-        self, consumer: Consumer | None, message: Message, state: State, damage: str | None = None
+        self,
+        consumer: Consumer | None,
+        message: Message,
+        state: State,
+        damage: str | None = None,
+        rule: MatchRule | None = None,
     ) -> None:
         if not self._is_left_out(message):
-            self._count(
-                consumer, message, state.value, *await self._decode(consumer, message, damage)
-            )
+            result, error = await self._decode(consumer, message, damage)
+            self._count(consumer, message, state.value, result, error, rule=rule)
 
     def _is_left_out(self, message: Message) -> bool:
         names = (message.type, type_title(message.type))
-        is_left_out = any(fnmatchcase(name, pattern) for name in names for pattern in self._ignore)
+        is_left_out = any(matches_glob(self._ignore, name) for name in names)
         self._has_ignored |= is_left_out
         return is_left_out
 
@@ -344,6 +361,8 @@ class Rehearser:
         state: str,
         result: Verdict,
         error: str | None,
+        *,
+        rule: MatchRule | None = None,
     ) -> None:
         key = message.type, consumer.name if consumer else None, result
         if key not in self._types:
@@ -354,6 +373,7 @@ class Rehearser:
                 states=Counter(),
                 example_id=message.id,
                 error=error and first_line(error),
+                matched_by=rule or _rule_of(consumer, message),
             )
         self._types[key].states[state] += 1
 
@@ -368,7 +388,7 @@ class Rehearser:
         try:
             registration = consumer.handlers.find(message) or consumer.handlers.refuse(message)
             await registration.event_of(message, limits.max_payload_bytes)
-            if task := consumer.handlers.task_of(message):
+            if task := consumer.handlers.matcher.task_of(message):
                 task.decode(message)
         except CodecUnavailable:
             raise
@@ -388,9 +408,14 @@ def _useless_rule(identifier: Identifier) -> str | None:
     return None
 
 
-def _must_decode(consumer: Consumer, message: Message) -> bool:
+def _rule_of(consumer: Consumer | None, message: Message) -> MatchRule | None:
+    match = None if consumer is None else match_of_delivery(consumer, message)
+    return None if match is None else match.rule
+
+
+def _must_decode(consumer: Consumer, route: Route, message: Message) -> bool:
     """Return False for an unknown type that is ignored, or that a rule may replace on delivery."""
-    if consumer.handlers.find(message) is not None:
+    if match_of_row(consumer, route, message) is not None:
         return True
     return consumer.type_from is None and consumer.errors.get(UnknownType) != "ignore"
 

@@ -104,7 +104,7 @@ def calls_of(task: BaseTask[Any, Any], messages: Sequence[Message]) -> list[dict
 
 
 def _is_call_of(task: BaseTask[Any, Any], message: Message) -> bool:
-    return task.consumer.handlers.task_of(message) is registration_of(task).rules
+    return task.consumer.handlers.matcher.task_of(message) is registration_of(task).rules
 
 
 def _matches(expected: object, record: Record) -> bool:

@@ -11,7 +11,6 @@ import random
 import threading
 from collections.abc import Awaitable, Callable, Collection, Iterable, Sequence
 from datetime import datetime
-from fnmatch import fnmatchcase
 from functools import partial
 from http import HTTPStatus
 from importlib.util import find_spec
@@ -23,6 +22,7 @@ from postroom._internal.combinations import warn_once
 from postroom._internal.derived_ids import follow_up_id, requested_ids
 from postroom._internal.endpoint import Endpoint
 from postroom._internal.host import Host, require_sync_put
+from postroom._internal.patterns import matches_glob
 from postroom.codecs import encode
 from postroom.codecs.stable_content import with_sorted_sets
 from postroom.consumer import AsyncCallContext
@@ -182,8 +182,7 @@ class WebhookSender:
                 "`lookup` and name the endpoints in `to`"
             )
         if to is None:
-            matches = partial(fnmatchcase, kind)
-            to = [endpoint for endpoint in known.values() if any(map(matches, endpoint.types))]
+            to = [endpoint for endpoint in known.values() if matches_glob(endpoint.types, kind)]
         recipients = {}
         for given in to if isinstance(to, Iterable) and not isinstance(to, str) else [to]:
             name = given.name if isinstance(given, Endpoint) else given

@@ -2,6 +2,7 @@
 
 import json
 from collections.abc import Callable, Collection, Mapping
+from dataclasses import replace
 from datetime import datetime
 from functools import lru_cache
 from typing import Any, NamedTuple
@@ -286,6 +287,15 @@ def message_of(
     if binary_key or value is None or has_typed_headers or FIELDS in message.headers:
         message = _with_received_fields(message, binary_key, value, headers)
     return received(message, typed=TYPE in reserved)
+
+
+def with_timestamp(message: Message, timestamp: int) -> Message:
+    """Return a received message with its record's time, in milliseconds, as a property."""
+    if FIELDS in message.headers:
+        fields = replace(message.broker_fields, properties={"timestamp": timestamp}).to_header()
+    else:  # the same text, at a tenth of the cost
+        fields = f'{{"properties":{{"timestamp":{timestamp}}},"received":true}}'
+    return message.with_headers({**message.headers, FIELDS: fields})
 
 
 def without_copied_identity(headers: Headers, value: bytes | None) -> Headers:

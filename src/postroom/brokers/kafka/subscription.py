@@ -9,7 +9,12 @@ from typing import Any
 from postroom._internal.clock import LONGEST
 from postroom._internal.tasks import wait_at_most
 from postroom.broker import Source
-from postroom.brokers.kafka.mapping import native_id_of
+from postroom.brokers.kafka.mapping import (
+    message_of,
+    native_id_of,
+    with_timestamp,
+    without_copied_identity,
+)
 from postroom.brokers.kafka.partition import Partition, Received
 from postroom.brokers.kafka.poller import PartitionKey, Poller
 from postroom.brokers.kafka.topics import Topic
@@ -252,6 +257,19 @@ class KafkaDelivery:
         self.message: Message = record.message
         self.redelivered = record.redelivered
         self._subscription = subscription
+
+    def with_timestamp(self, message: Message) -> Message:
+        """Return the message with the record's time among its broker fields."""
+        return with_timestamp(message, self.record.timestamp)
+
+    @property
+    def as_foreign(self) -> Message | None:
+        """The message without our headers, if they were written for another value."""
+        record = self.record
+        headers = without_copied_identity(record.headers, record.value)
+        if headers is record.headers:
+            return None
+        return message_of(self.partition.topic, record.key, record.value, headers)
 
     @property
     def native_id(self) -> str | None:

@@ -4,6 +4,7 @@ import asyncio
 from collections.abc import Mapping, Sequence
 from typing import Any
 
+from postroom._internal.patterns import is_pattern
 from postroom.broker import APPLY
 from postroom.brokers.nats.connection import NotPermitted
 from postroom.brokers.nats.jetstream import JetStream, any_covers
@@ -20,7 +21,6 @@ from postroom.brokers.nats.topology import (
 from postroom.brokers.partitions import MOVE
 from postroom.diagnostics import Problem
 from postroom.errors import BrokerUnavailable, SettingsError
-from postroom.route import is_pattern
 
 _REPAIRS = 5
 _SETTLE = 0.2

@@ -9,6 +9,7 @@ from typing import Any
 from pamqp import commands
 from pamqp.base import Frame
 
+from postroom._internal.patterns import is_pattern
 from postroom.broker import Destination, TopologyPart
 from postroom.brokers.rabbitmq.bindings import Bindings
 from postroom.brokers.rabbitmq.channel import ChannelLost
@@ -29,7 +30,6 @@ from postroom.brokers.rabbitmq.subscription import DEFAULT_DELIVERY_LIMIT, Queue
 from postroom.brokers.rabbitmq.topology import Names, declarations, lookup, route
 from postroom.diagnostics import Problem
 from postroom.errors import BrokerUnavailable
-from postroom.route import is_pattern
 
 _KNOWN_TYPES = {"amq.direct": "direct", "amq.fanout": "fanout", "amq.topic": "topic"}
 _OTHER_TYPE = re.compile(r"inequivalent arg 'type'.* current is '([^']+)'")

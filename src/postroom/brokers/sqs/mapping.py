@@ -28,7 +28,7 @@ from postroom.brokers.sqs import fields
 from postroom.brokers.sqs.client import Fields
 from postroom.brokers.sqs.fields import BINARY, NUMBER, STRING, is_allowed
 from postroom.brokers.sqs.names import FIFO, Source
-from postroom.chain import CAUSATION, CORRELATION, TRACEPARENT, TRACESTATE
+from postroom.chain import CAUSATION, CORRELATION, DESTINATION, TRACEPARENT, TRACESTATE
 from postroom.codecs import received
 from postroom.codecs.foreign import SERVICE_ID, sender_id
 from postroom.codecs.validation import RESERVED
@@ -289,6 +289,9 @@ def decode(raw: Fields, source: Source) -> tuple[Message, Rejection | None]:
         try:
             metadata = msgspec.json.decode(_text_of(attributes[METADATA]), type=_Metadata)
             if metadata.digest is None or metadata.digest == _digest(body.encode()):
+                is_sent = metadata.digest is not None or TYPE in attributes  # and not our copy
+                if source.foreign and is_sent and metadata.topic not in {"", topic}:
+                    metadata.headers[DESTINATION] = topic
                 if source.topic == ALL_TOPICS:
                     topic = metadata.topic or topic
                 return received(_own_message(metadata, body, topic), typed=True), metadata.rejection

@@ -22,7 +22,7 @@ from postroom.consumer.attempts.deduplication import Progress
 from postroom.consumer.attempts.parts import AttemptParts
 from postroom.consumer.attempts.request import Attempt
 from postroom.consumer.failures import CancelledByRequest
-from postroom.consumer.handlers import Registration
+from postroom.consumer.registration import Registration
 from postroom.consumer.result import AttemptOutcome, Failed, Locked, Result, Unavailable
 from postroom.consumer.transactions.executor import Transaction
 from postroom.consumer.versions import VersionGapError

@@ -30,7 +30,8 @@ from postroom.consumer.failures import (
     reason_of,
     requested_retry,
 )
-from postroom.consumer.handlers import BatchHandler, Handler, Registration
+from postroom.consumer.handlers import BatchHandler
+from postroom.consumer.registration import Handler, Registration
 from postroom.consumer.result import BatchOutcome, Result, Split
 from postroom.consumer.transactions.executor import Transaction
 from postroom.consumer.transactions.locks import LockTimeoutError

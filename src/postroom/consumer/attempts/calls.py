@@ -32,14 +32,8 @@ from postroom.consumer.attempts.handler_threads import threads_of
 from postroom.consumer.attempts.parts import AttemptParts
 from postroom.consumer.attempts.request import Attempt, LeasedRow, StoredRow
 from postroom.consumer.failures import LeaseLostError, warning
-from postroom.consumer.handlers import (
-    AsyncCallContext,
-    CallContext,
-    CallState,
-    Registration,
-    private_copy,
-    require_run,
-)
+from postroom.consumer.handlers import AsyncCallContext, CallContext, CallState, require_run
+from postroom.consumer.registration import Registration, private_copy
 from postroom.consumer.result import Result
 from postroom.consumer.scope import ContextScope
 from postroom.consumer.transactions.database import checks_of

@@ -8,7 +8,7 @@ from typing import NamedTuple, Protocol
 from postroom._internal.frames import clear_locals
 from postroom.abilities.workers import HandOver
 from postroom.consumer.attempts.admission import Admission
-from postroom.consumer.handlers import Registration
+from postroom.consumer.registration import Registration
 from postroom.consumer.result import AttemptOutcome
 from postroom.consumer.scope import ContextScope
 from postroom.consumer.transactions.commit_check import NO_BACKLOG, Backlog

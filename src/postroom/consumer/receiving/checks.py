@@ -8,12 +8,14 @@ from itertools import combinations
 
 from postroom._internal.cache import BoundedCache
 from postroom._internal.observers import Observers
+from postroom._internal.patterns import is_misspelled_pattern, is_pattern, matches_pattern
 from postroom.broker import SourceReader, Subscriber
 from postroom.consumer.failures import warning
 from postroom.consumer.options import ConsumerOptions
+from postroom.consumer.topics import keyed_types
 from postroom.diagnostics import Problem, SubscriptionChecker
-from postroom.message import Message
-from postroom.route import Routes, is_pattern
+from postroom.message import Message, declared_types
+from postroom.route import Routes
 from postroom.store import Query, Store
 
 _REBIND_SECONDS = 15.0
@@ -42,11 +44,45 @@ def unsupported_names(options: ConsumerOptions, broker: object) -> Iterator[Prob
                 "among their types",
             )
     for name, _ in options.handlers.types():
-        if ("*" in name or name.endswith(".>")) and not is_pattern(name):
+        if is_misspelled_pattern(name) and not is_pattern(name):
             yield Problem(
                 problem=f"the handler for {name} takes only a type with exactly that name",
                 fix="in a pattern, write * for one word between dots, and # for any number",
             )
+    for name, own_topic in options.handlers.types():
+        if is_pattern(name) and own_topic is None and (missed := _missed_topics(options, name)):
+            yield Problem(
+                problem=f"the handler for {name} gets nothing from {', '.join(missed)}, where a "
+                "route or a class sends such types",
+                fix=f"name all of the consumer's topics, as in source=Source(topics={missed})",
+                advisory=True,
+            )
+
+
+def _missed_topics(options: ConsumerOptions, pattern: str) -> list[str]:
+    """Return the topics that have types of a handler's pattern, and that it does not subscribe to.
+
+    Subscribing by itself would also bring those topics' other types and their history.
+    """
+    source = options.source
+    if source.topics or source.queue or source.stream or source.exchanges:
+        return []
+    routes = options.routes or Routes()
+    patterns = [pattern, *(glob for route in routes for glob in route.types)]
+    # Examples stand for the types of a pattern; the first word lets *.placed meet shop.*.
+    words = "x", pattern.partition(".")[0]
+    examples = (name.replace("#", "*").replace("*", word) for name in patterns for word in words)
+    class_topics = dict.fromkeys(examples, "")
+    class_topics |= {kind.name: kind.topic for kind in declared_types().values()}
+    topics = set()
+    for name, class_topic in class_topics.items():
+        route = routes.of_type(name) if matches_pattern(pattern, name) else None
+        if route is None or route.destination or options.name in route.consumers:
+            continue
+        if route.uses_broker and route.broker == options.broker:
+            topics.add(class_topic or route.topic)
+    prefix = options.handlers.matcher.prefix
+    return sorted(topic for topic in topics if topic and not options.subscribes_to(prefix + topic))
 
 
 def split_keys(options: ConsumerOptions, broker: object) -> Iterator[Problem]:
@@ -56,7 +92,7 @@ def split_keys(options: ConsumerOptions, broker: object) -> Iterator[Problem]:
     if _orders_across_topics(broker) or source.topics or source.queue or source.stream:
         return
     split: set[str] = set()
-    for first, second in combinations(options.handlers.keyed(options.routes or Routes()), 2):
+    for first, second in combinations(keyed_types(options.handlers, options.routes or Routes()), 2):
         # Explicit topics count as separate aggregates, unless they share a key field other than
         # `id`.
         related = not (first.explicit and second.explicit) or first.key == second.key != "id"

@@ -3,7 +3,7 @@
 from collections import deque
 from collections.abc import Callable
 from dataclasses import dataclass, replace
-from typing import TypeVar, cast
+from typing import Protocol, TypeVar, cast
 
 from postroom._internal.sensitive_errors import hide_text
 from postroom.broker import Delivery, Sample, Source
@@ -17,6 +17,8 @@ from postroom.consumer.attempts.rule_counts import RuleCounts
 from postroom.consumer.attempts.skips import Skips
 from postroom.consumer.failures import reason_of
 from postroom.consumer.options import ConsumerOptions
+from postroom.consumer.receiving.codec_choice import body_codec, has_protobuf_class
+from postroom.consumer.receiving.copied_headers import CopiedHeaders
 from postroom.consumer.receiving.envelopes import event_to_handle
 from postroom.consumer.receiving.identity import (
     UNIDENTIFIED,
@@ -48,6 +50,19 @@ class _SampledDelivery(Sample):
     redelivered: bool = False
 
 
+class RecordDelivery(Delivery, Protocol):
+    """A delivery from Kafka, whose `message` equals what was published."""
+
+    @property
+    def as_foreign(self) -> Message | None:
+        """The message without our headers; None unless they were written for another value."""
+        ...
+
+    def with_timestamp(self, message: Message) -> Message:
+        """Return the message with the record's time among its broker fields."""
+        ...
+
+
 class Identifier:
     """Normalizes a delivery from any producer so that the inbox and outbox tables can store it."""
 
@@ -71,8 +86,11 @@ class Identifier:
         self._unreported: deque[tuple[str, str]] = deque()
         """The warnings from a thread, which `run` reports on the event loop."""
         self._rules = Rules(options, self._warn_later if self._may_block else warn, self.counts)
+        self._copied_headers = CopiedHeaders(options, self._rules.warn)
+        self._has_topics = any(topic for _, topic in self._handlers.types())
         self._requeued = RequeuedIds() if options.ids is every_delivery else None
-        self._reads_foreign_format = options.source != Source() or any(
+        self._has_source = options.source != Source()
+        self._reads_foreign_format = self._has_source or any(
             (options.type_from, options.key_from, options.version_from)
         )
         """Whether it has a source, or a rule other than `ids`."""
@@ -117,6 +135,29 @@ class Identifier:
 
     def __call__(self, delivery: Delivery) -> Delivery:
         """Return the delivery with its identity, and with fields that fit in a row."""
+        is_record = hasattr(delivery, "as_foreign")  # an isinstance check of a protocol is slow
+        if is_record:
+            identified = self._of_record(cast("RecordDelivery", delivery))
+        else:
+            identified = self._identify(delivery)
+        if self._has_topics:
+            self._rules.check_topic(identified.message)
+        return identified
+
+    def _of_record(self, record: RecordDelivery) -> Delivery:
+        delivery: Delivery = record
+        if not self._has_source:
+            message = self._copied_headers.choose(record.message, record.as_foreign)
+            if message is not record.message:
+                delivery = IdentifiedDelivery(record, message)
+        identified = self._identify(delivery)
+        if not isinstance(identified, IdentifiedDelivery):
+            identified = IdentifiedDelivery(identified, identified.message)
+        # Last, because an `ids` function may hash the headers, and a resent record has a new time.
+        identified.message = record.with_timestamp(identified.message)
+        return identified
+
+    def _identify(self, delivery: Delivery) -> Delivery:
         message = delivery.message
         if self.has_rules or self._decodes_keys or not message.id or SERVICE_ID in message.headers:
             identified = self._by_rules(delivery)
@@ -193,7 +234,11 @@ class Identifier:
         identified = IdentifiedDelivery(delivery, message, requeued=self._requeued)
         if senders_id:
             identified.former_id = broker_id_if_repeated(delivery)
-        if errors:
+        if errors and self._waits_for_class(message, errors[0]):
+            identified.has_placeholder_id = message_id is None
+            headers = {**message.headers, UNIDENTIFIED: identified.original_fields()}
+            identified.message = message.with_headers(headers)
+        elif errors:
             identified.error = self._explained(errors[0], message)
             identified.has_placeholder_id = message_id is None
             self._report_if_ignored(identified.error, message)
@@ -207,6 +252,13 @@ class Identifier:
         else:
             self._ignored_so_far = None
         return identified
+
+    def _waits_for_class(self, message: Message, error: UnidentifiedError) -> bool:
+        """Return whether the body can be read only once its type has a handler."""
+        is_unreadable = isinstance(error.__cause__, Undecodable) and not error.lacks_type
+        if not is_unreadable or self._rules.is_ignored(message):
+            return False
+        return self._handlers.find(message) is None and has_protobuf_class(self._handlers)
 
     def _report_if_ignored(self, error: UnidentifiedError, message: Message) -> None:
         """An entry of `errors` that is meant for the handlers also drops what a rule fails on."""
@@ -264,7 +316,7 @@ class Identifier:
                     "correct what its error names; until then, `postroom pause` keeps the order",
                 )
         message = delivery.message
-        self._choose_codec(body, message)
+        self._choose_codec(body, message, None if self._reads_foreign_format else message.type)
         if self._reads_foreign_format:
             name = _try_rule(errors, rules.type_of, delivery, body)
             if name is None:
@@ -277,10 +329,11 @@ class Identifier:
             message = with_identity(message, name or message.type, key, version)
         return rules.with_declared(message)
 
-    def _choose_codec(self, body: Body, message: Message, name: str | None = None) -> None:
-        if self._handlers.codecs:
+    def _choose_codec(self, body: Body, message: Message, name: str | None) -> None:
+        """`name` is the message's type; None until that is known."""
+        if self._handlers.codecs and not body.is_parsed:
             typed = message if name is None else with_identity(message, name, None, None)
-            body.codec = self._handlers.binary_codec(typed)
+            body.codec = body_codec(self._handlers, typed, is_typed=name is not None)
 
     def _id_of(self, delivery: Delivery, body: Body) -> str:
         if self._requeued is not None and delivery.redelivered:
@@ -355,9 +408,9 @@ class Identifier:
             return message
         delivery = _as_delivery(Sample(message=message))
         body = Body(message, self._max_bytes)
-        self._choose_codec(body, message)
+        self._choose_codec(body, message, None)
         name = _try_rule([], rules.type_of, delivery, body) if lacks_type else None
-        self._choose_codec(body, message, name)
+        self._choose_codec(body, message, name or message.type)
         key = _try_rule([], rules.key_of, delivery, body) if message.key is None else message.key
         version = message.version
         if lacks_version:
@@ -378,14 +431,15 @@ class Identifier:
         body = Body(message, self._max_bytes)
         errors: list[UnidentifiedError] = []
         message = self._with_fields(delivery, body, errors)
-        if errors:
-            raise self._explained(errors[0], message)
+        has_fields = not errors
         message_id = None
-        if original.has_placeholder_id and self._requeued is None:
+        if has_fields and original.has_placeholder_id and self._requeued is None:
             message_id = _try_rule(errors, self._rules.id_of, delivery, body)
+        if errors and self._waits_for_class(message, errors[0]):
+            return stored
         if errors:
             error = self._explained(errors[0], message)
-            if needs_id or error.action != "dead":
+            if needs_id or not has_fields or error.action != "dead":
                 raise error
             problem = f"a replayed {message.type} still has no id, so each copy takes effect"
             self._rules.warn(problem, "correct `ids` before you replay")

@@ -101,6 +101,11 @@ class IdentifiedDelivery:
         return json.dumps(asdict(OriginalFields(*fields, self.native_id, self.has_placeholder_id)))
 
     @property
+    def is_partitioned(self) -> bool:
+        """See `Assigned`."""
+        return getattr(self._delivery, "is_partitioned", False)
+
+    @property
     def is_revoked(self) -> bool:
         """See `Assigned`."""
         return is_revoked(self._delivery)

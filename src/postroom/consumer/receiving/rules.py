@@ -19,8 +19,9 @@ from postroom.codecs.decoding import TEXT_FIELDS, Body
 from postroom.codecs.foreign import envelope_types
 from postroom.codecs.serializers import codec_of, field_value, has_default_value, wire_name
 from postroom.consumer.attempts.rule_counts import RuleCounts, rule_title
-from postroom.consumer.handlers import Registration
 from postroom.consumer.options import ConsumerOptions
+from postroom.consumer.receiving.codec_choice import body_codec, key_codecs
+from postroom.consumer.registration import Registration
 from postroom.consumer.result import Action
 from postroom.consumer.versions import DEFAULT_VERSION
 from postroom.errors import CodecUnavailable, Undecodable, UnknownType, printable
@@ -40,6 +41,7 @@ Warn = Callable[[str, str], None]
 INT64_LIMIT = 2**63
 _KEY_SAMPLE = 20
 """How many messages of a type have their key compared with that of their class."""
+_COPIED_ID = "postroom-id"
 _FIELDS = {"ids": "id", "type_from": "type", "key_from": "key", "version_from": "version"}
 
 
@@ -62,8 +64,8 @@ class Rules:
         self._options = options
         self._handlers = options.handlers
         self._max_bytes = options.max_payload_bytes
-        self._topic_handlers = self._handlers.names() if options.source != Source() else {}
-        """The handled types; with a source, any of them may be the name of a topic."""
+        self._matcher = self._handlers.matcher
+        self._has_source = options.source != Source()
         self._warn = warn
         self._warnings = BoundedCache[str, None]()
         """The reported problems; an evicted one is reported again."""
@@ -85,6 +87,11 @@ class Rules:
             raise _error(f"its id is a {type(message_id).__name__}, which is not a string")
         if (why := flaw(message)) is not None:
             raise _error(f"it has no id that could be read: {why}")
+        if rule is own and _COPIED_ID in message.headers:
+            raise _error(
+                "it has no id of its own: another program has copied Postroom's headers to this "
+                "body; give the consumer a `Source`, and `ids` to take the id from elsewhere"
+            )
         tried = "" if rule in (own, native, every_delivery) else f" by {rule_title(rule)}"
         raise _error(
             f"it has no id{tried}, so duplicates cannot be detected; unless the message is "
@@ -101,29 +108,40 @@ class Rules:
                     "it has no type, so `errors` would ignore all messages of its source; set "
                     "`type_from` on the consumer"
                 )
-            return self._type_or_topic(message)
+            return self._type_or_origin(message)
         name = self._read_text("type_from", rule, delivery, body)
         is_untyped = message.type in {"", message.topic}
-        if name is None and is_untyped and message.type not in self._handlers.names():
+        if name is None and is_untyped and not self._matcher.has_type(message.type):
             # Otherwise a misspelled rule would give every type to the topic's only handler.
             raise _error(
                 f"it has no type by {rule_title(rule)}; correct `type_from` on the consumer"
             )
         return name or message.type
 
-    def _type_or_topic(self, message: Message) -> str:
-        """A handler for a source's topic keeps its messages when a producer starts to type them."""
-        if message.type == message.topic or message.topic not in self._topic_handlers:
+    def _type_or_origin(self, message: Message) -> str:
+        match = self._matcher.match(message, by_origin=True) if self._has_source else None
+        if match is None:
             return message.type
-        if self._handlers.find(message) is None:
-            return message.topic
-        self.warn(
-            f"a message on the topic {message.topic} has the type {message.type}, so the handler "
-            "of that type gets it, and not the topic's",
-            "if another service forwards it with its headers, set `type_from=ids.topic()`, and "
-            "add the topic to `ids` with `ids.joined`",
-        )
+        if match.type is not None:
+            return match.type
+        if message.type != message.topic and self._matcher.has_type(message.topic):
+            self.warn(
+                f"a message on the topic {message.topic} has the type {message.type}, so the "
+                "handler of that type gets it, and not the topic's",
+                "if another service forwards it with its headers, set `type_from=ids.topic()`, "
+                "and add the topic to `ids` with `ids.joined`",
+            )
         return message.type
+
+    def check_topic(self, message: Message) -> None:
+        """Warn if a handler for one topic gets its type from another."""
+        expected = self._matcher.unexpected_topic(message)
+        if expected is not None:
+            self.warn(
+                f"the handler of {message.type} is for the topic {expected}, and also gets that "
+                f"type from {message.topic}",
+                f'if that is another event, add a handler with topic="{message.topic}"',
+            )
 
     def _has_name_of_source(self, message: Message) -> bool:
         source = self._options.source
@@ -164,7 +182,7 @@ class Rules:
     def with_decoded_key(self, message: Message) -> Message:
         """Decode the key by its topic's codec, whatever the type. Raises UnidentifiedError."""
         fields = message.broker_fields
-        all_codecs = self._handlers.codecs_of_topic(message.topic)
+        all_codecs = key_codecs(self._handlers, message.topic)
         codecs = [codec for codec in all_codecs if codec is not None and codec.decode_key]
         is_text = fields.key is None
         if not codecs or not message.key or (is_text and len(codecs) < len(all_codecs)):
@@ -259,7 +277,7 @@ class Rules:
 
     def _raw_field(self, message: Message, cls: Any, name: str | None) -> str | None:
         body = Body(message, self._max_bytes)
-        body.codec = self._handlers.binary_codec(message)
+        body.codec = body_codec(self._handlers, message)
         with suppress(Exception):
             return name and body.text_at(wire_name(cls, name))
         return None

@@ -88,7 +88,7 @@ class RowOutcomes:
         """Return whether the message is a call whose failure runs an `on_failure` hook."""
         if REPROCESS in message.headers:  # it has succeeded, so there is nothing to make up for
             return False
-        task = self._handlers.task_of(message)
+        task = self._handlers.matcher.task_of(message)
         return task is not None and task.hook_type is not None
 
     async def of_expired(self, row: Row) -> Outcome | Unavailable:

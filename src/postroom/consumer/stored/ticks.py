@@ -74,7 +74,7 @@ class StaleTicks:
     async def skip(self, row: Row, admission: Admission) -> bool:
         """Skip the tick if it must not run; return whether it was skipped."""
         message = row.entry.message
-        rules = self._handlers.task_of(message)
+        rules = self._handlers.matcher.task_of(message)
         if rules is None or rules.schedule is None:
             return False
         if rules.sensitive and SENSITIVE not in message.headers:

@@ -9,7 +9,7 @@ from typing import Literal, NamedTuple
 from postroom import ids
 from postroom.broker import ALL_TOPICS
 from postroom.message import Message
-from postroom.operations.groups import by_consumer, published_topic
+from postroom.operations.groups import by_consumer, match_of_row, published_topic
 from postroom.operations.sources import Database, Sources
 from postroom.store import consumer_of
 
@@ -137,7 +137,8 @@ class _Forecaster:
             return "expired"
         if handled:
             return "duplicate"
-        if receives is False or (named and not named.handlers.name_and_timeout(message)[0]):
+        route = self._postroom.routes.named(one.route)
+        if receives is False or (named and match_of_row(named, route, message) is None):
             return "no_handler"
         doubts = {
             NO_INBOX: name not in self._inboxes,

@@ -1,0 +1,117 @@
+"""What a consumer without a source makes of copied headers, and the time of a record."""
+
+from contextlib import asynccontextmanager
+from dataclasses import replace
+
+import pytest
+
+from postroom import Message, Postroom, Source, events, ids
+from postroom.broker_fields import BrokerFields
+from postroom.brokers.kafka import KafkaBroker
+from postroom.brokers.kafka.mapping import record_of, with_timestamp
+from postroom.message import FIELDS
+from tests.brokers.kafka.fixtures import everything, make_topic, put
+from tests.support.waiting import until
+
+
+class Kitchen:
+    """Handles `order.placed` from one topic, and all records of a neighbour's topic."""
+
+    def __init__(self, log, folder):
+        self.log = log
+        self.ordered = make_topic(log.servers, f"{log.prefix}ordered")
+        self.baked = make_topic(log.servers, f"{log.prefix}baked")
+        self.seen = []
+        self.handled = []
+        broker = KafkaBroker(log.url, group_prefix=log.prefix)
+        url = f"sqlite:///{folder}/kitchen.db"
+        self.app = Postroom.from_url(url, broker=broker, observers=[self.seen.append])
+
+    def send(self, topic, message_id, value):
+        """Send a record with the headers of an order whose body is `ordered`."""
+        order = Message(id=message_id, type="order.placed", topic=self.ordered, payload=b"ordered")
+        put(self.log.servers, topic, value, key=b"k", headers=record_of(order).headers)
+
+    def events_of(self, kind):
+        return [event for event in self.seen if isinstance(event, kind)]
+
+    def take(self, received):
+        self.handled.append(received)
+
+    @asynccontextmanager
+    async def running(self, records, **options):
+        consumer = self.app.consumer("kitchen", **options)
+        consumer.on("order.placed", topic=self.ordered)(self.take)
+        consumer.on(self.baked)(self.take)
+        async with self.app:
+            await self.app.store.migrate()
+            async with self.app.running_consumer(consumer):
+                await until(lambda: len(self.events_of(events.Acknowledged)) == records)
+                yield
+
+
+@pytest.fixture
+def kitchen(log, tmp_path):
+    return Kitchen(log, tmp_path)
+
+
+async def test_a_neighbours_record_is_dead_and_a_proxys_is_handled_once(kitchen):
+    kitchen.send(kitchen.baked, "o-1", b"baked")
+    kitchen.send(kitchen.ordered, "o-1", b"ordered")
+    kitchen.send(kitchen.ordered, "o-1", b"enriched")
+    kitchen.send(kitchen.ordered, "o-2", b"encrypted once")
+    kitchen.send(kitchen.ordered, "o-2", b"encrypted again")
+
+    async with kitchen.running(5):
+        await until(lambda: len(kitchen.handled) == 2)
+
+    dead = kitchen.events_of(events.DeadLettered)
+    assert [(received.id, received.payload) for received in kitchen.handled] == [
+        ("o-1", b"ordered"),
+        ("o-2", b"encrypted once"),
+    ]
+    assert sorted(event.message.payload for event in dead) == [b"baked", b"enriched"]
+    assert all("has copied Postroom's headers" in event.error for event in dead)
+    problems = [event.problem for event in kitchen.events_of(events.Warned)]
+    assert any("may be skipped as a duplicate" in problem for problem in problems)
+
+
+@pytest.mark.soak
+async def test_a_neighbours_record_with_a_position_reaches_its_topics_handler(kitchen):
+    kitchen.send(kitchen.baked, "o-1", b"baked")
+    kitchen.send(kitchen.ordered, "o-1", b"ordered")
+
+    async with kitchen.running(2, ids=ids.native):
+        types = {received.payload: received.type for received in kitchen.handled}
+
+    assert types == {b"baked": kitchen.baked, b"ordered": "order.placed"}
+
+
+@pytest.mark.soak
+async def test_an_id_rule_still_sees_the_copied_id(kitchen):
+    kitchen.send(kitchen.baked, "o-1", b"baked")
+
+    async with kitchen.running(1, ids=lambda delivery: f"baked:{delivery.message.id}"):
+        assert [received.id for received in kitchen.handled] == ["baked:o-1"]
+
+
+@pytest.mark.parametrize("mode", ["direct", pytest.param("store-first", marks=pytest.mark.soak)])
+async def test_a_handler_reads_the_time_of_its_record(kitchen, log, mode):
+    kitchen.send(kitchen.ordered, "o-1", b"ordered")
+    put(log.servers, kitchen.baked, b"baked", key=b"\xff")
+    source = Source(topics=[kitchen.baked]) if mode == "store-first" else Source()
+
+    async with kitchen.running(2, ids=ids.native, mode=mode, source=source):
+        await until(lambda: len(kitchen.handled) == 2)
+
+    for received in kitchen.handled:
+        [record] = everything(log.servers, received.topic)
+        assert received.broker_fields.properties == {"timestamp": record.timestamp()[1]}
+    assert {received.broker_fields.key for received in kitchen.handled} == {None, b"\xff"}
+
+
+def test_the_short_way_to_a_timestamp_writes_the_stored_form():
+    plain = Message(type="t", payload=b"")
+    fields = BrokerFields(properties={"timestamp": 7}, is_received=True)
+
+    assert with_timestamp(plain, 7) == replace(plain, headers={FIELDS: fields.to_header()})

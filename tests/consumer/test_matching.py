@@ -1,0 +1,228 @@
+"""One type on several topics, the two pattern languages, and types without a Protobuf class."""
+
+import logging
+from contextlib import asynccontextmanager
+from dataclasses import dataclass
+
+import pytest
+
+from postroom import Message, Postroom, Route, Source, events, ids, message
+from postroom._internal.combinations import warn_once
+from postroom._internal.endpoint import Endpoint
+from postroom.cli.commands.topology import create_topology
+from postroom.codecs import encode
+from postroom.consumer.receiving.checks import unsupported_names
+from postroom.consumer.receiving.identifier import Identifier
+from postroom.errors import SettingsError, UnknownType
+from postroom.message import State
+from postroom.store import Query, inbox_route
+from tests.support.protobuf import protobuf_class
+from tests.support.waiting import until
+
+
+class Shop:
+    """Each `deploy` is a new application on the same database and embedded broker."""
+
+    def __init__(self, folder):
+        self.url = f"sqlite:///{folder}/shop.db"
+        self.broker = f"sqlite:///{folder}/broker.db"
+        self.seen = []
+        self.handled = []
+
+    def deploy(self, *routes, **options):
+        self.app = Postroom.from_url(
+            self.url, broker=self.broker, routes=routes, observers=[self.seen.append]
+        )
+        self.consumer = self.app.consumer("billing", **options)
+        return self
+
+    def on(self, *types, label=None, **options):
+        def record(_event, context):
+            self.handled.append((label, context.message.id))
+
+        self.consumer.on(*types, **options)(record)
+
+    def count(self, kind):
+        return sum(isinstance(event, kind) for event in self.seen)
+
+    @asynccontextmanager
+    async def running(self, *messages):
+        app = self.app
+        acknowledged = self.count(events.Acknowledged)
+        async with app:
+            await app.store.migrate()
+            await create_topology(app, [self.consumer])
+            with app.begin() as connection:
+                for sent in messages:
+                    app.put(connection, sent)
+            async with app.running_relay(), app.running_consumer(self.consumer):
+                await until(lambda: self.count(events.Acknowledged) == acknowledged + len(messages))
+                yield
+
+    async def stored(self):
+        return await self.app.store.find(Query(route=inbox_route("billing")), limit=10)
+
+    def error_for(self, **fields):
+        return str(self.consumer.handlers.unknown_type(Message(payload=b"", **fields)))
+
+    def problems(self):
+        consumer = self.consumer.within(self.app.routes)
+        return [found.problem for found in unsupported_names(consumer, self.app.broker)]
+
+
+@pytest.fixture
+def shop(tmp_path):
+    return Shop(tmp_path)
+
+
+def deleted(topic):
+    return Message(id=topic, type="deleted", topic=topic, key="k", payload=b"{}")
+
+
+@pytest.mark.parametrize("mode", ["direct", "store-first"])
+async def test_each_topic_has_its_own_handler_for_a_type(shop, mode):
+    shop.deploy(mode=mode, source=Source(topics=["groups"]))
+    shop.on("deleted", topic="users", label="user")
+    shop.on("deleted", topic="files", label="file")
+
+    async with shop.running(deleted("files"), deleted("users"), deleted("groups")):
+        await until(lambda: len(shop.handled) == 2)
+
+    assert shop.handled == [("file", "files"), ("user", "users")]
+    assert "for the topics users and files, and it came from groups" in shop.error_for(
+        type="deleted", topic="groups"
+    )
+
+
+def test_classes_with_one_name_are_told_apart_by_their_topics(shop):
+    @message("deleted", topic="users")
+    @dataclass
+    class UserDeleted: ...
+
+    @message("deleted", topic="files.*")
+    @dataclass
+    class FileDeleted: ...
+
+    shop.deploy().on(UserDeleted, FileDeleted)
+    handlers = shop.consumer.handlers
+
+    assert handlers.of(deleted("users"))[1] == UserDeleted()
+    assert handlers.of(deleted("files.eu"))[1] == FileDeleted()
+    assert handlers.of_tenant("acme").of(deleted("acme.users"))[1] == UserDeleted()
+    assert handlers.without_inbox().of(deleted("files.eu"))[1] == FileDeleted()
+
+
+@pytest.mark.parametrize("topics", [(None, None), ("users", None), (None, "users"), ("a", "a")])
+def test_two_handlers_of_a_type_need_two_topics(shop, topics):
+    shop.deploy().on("deleted", topic=topics[0])
+
+    with pytest.raises(SettingsError, match="unless each names another `topic`"):
+        shop.on("deleted", topic=topics[1])
+
+
+async def test_a_single_handler_gets_its_type_from_every_topic_with_a_warning(shop):
+    shop.deploy(source=Source(topics=["users", "files"])).on("deleted", topic="users")
+
+    async with shop.running(deleted("users"), deleted("files")):
+        pass
+
+    assert shop.handled == [(None, "users"), (None, "files")]
+    [warning] = [event for event in shop.seen if isinstance(event, events.Warned)]
+    assert "is for the topic users, and also gets that type from files" in warning.problem
+
+
+@pytest.mark.parametrize("types", [["shop.placed", "shop.paid"], ["shop.order-*"], ["*.placed"]])
+def test_a_pattern_names_the_topics_that_it_misses(shop, types):
+    shop.deploy(Route(name="orders", types=types, topic="orders")).on("shop.*")
+
+    assert any("shop.* gets nothing from orders" in problem for problem in shop.problems())
+
+
+@pytest.mark.parametrize(
+    ("route", "source"),
+    [
+        (Route(types=["shelf.*"], topic="orders"), Source()),
+        (Route(types=["shelf.placed"], topic="orders"), Source(topics=["orders"])),
+        (Route(types=["shelf.order.*"], topic="orders"), Source()),
+        (Route(types=["shelf.placed"], topic="orders", consumers=["billing"]), Source()),
+    ],
+)
+def test_a_pattern_that_gets_its_types_misses_no_topic(shop, route, source):
+    shop.deploy(route, source=source).on("shelf.*")
+
+    assert not any("gets nothing" in problem for problem in shop.problems())
+
+
+@pytest.mark.parametrize("wildcard", ["#", ">"])
+def test_a_route_or_endpoint_with_a_handlers_wildcard_warns(caplog, wildcard):
+    warn_once.cache_clear()
+    with caplog.at_level(logging.WARNING):
+        Route(types=["loan.*", f"loan.{wildcard}"])
+        Endpoint("bank", "https://example.com", "whsec_" + "a" * 32, types=(f"loan.{wildcard}",))
+
+    assert ["write 'loan.*'" in text for text in caplog.messages] == [True, True]
+
+
+@pytest.mark.parametrize(
+    ("name", "fields", "hint"),
+    [
+        ("shop.*", {"type": "shop.order.placed"}, "# is any number of words"),
+        ("shop.order-*", {"type": "shop.order-placed"}, "* is one whole word"),
+        ("order.*", {"type": "OrderPlaced", "topic": "order.placed"}, "type_from=ids.topic()"),
+        ("orders", {"type": "OrderPlaced", "topic": "orders"}, "type_from=ids.topic()"),
+    ],
+)
+def test_the_error_of_a_near_miss_names_the_fix(shop, name, fields, hint):
+    shop.deploy().on(name)
+
+    assert hint in shop.error_for(**fields)
+
+
+def test_a_queues_handler_does_not_take_another_routing_key(shop):
+    shop.deploy(source=Source(queue="orders"), errors={UnknownType: "ignore"}).on("orders")
+    identifier = Identifier(shop.consumer)
+
+    def type_when_stored(routing_key):
+        routed = Message(id="1", type="order.placed", topic="order.placed", payload=b"{}")
+        return identifier.of_stored(encode(routed, properties={"routing_key": routing_key})).type
+
+    assert type_when_stored("orders") == "orders"
+    assert type_when_stored("audit") == "order.placed"
+
+
+Placed = protobuf_class("matching.Placed", event_id=str, order_id=str)
+Refunded = protobuf_class("matching.Refunded", order_id=str, event_id=str)
+
+
+def refund(event_id):
+    body = Refunded(order_id="o-1", event_id=event_id).SerializeToString()
+    return Message(type="matching.Refunded", topic="orders", key="o-1", payload=body)
+
+
+@pytest.mark.parametrize("key_from", [None, ids.body("order_id")], ids=["own key", "key_from"])
+async def test_a_protobuf_type_waits_for_its_own_class(shop, key_from):
+    options = {"source": Source(topics=["orders"]), "ids": ids.body("event_id")}
+    shop.deploy(key_from=key_from, **options).on(Placed)
+
+    async with shop.running(refund("e-1"), refund("e-2"), refund("e-1")):
+        rows = await shop.stored()
+    assert len(rows) == 3
+    assert State.DEAD not in {row.state for row in rows}
+
+    shop.deploy(key_from=key_from, **options).on(Placed, Refunded)
+    async with shop.running():
+        await until(lambda: len(shop.handled) == 2 and shop.count(events.Duplicate) == 1)
+
+    assert shop.handled == [(None, "e-1"), (None, "e-2")]
+
+
+async def test_a_protobuf_envelope_that_names_the_type_also_gives_the_id(shop):
+    envelope = protobuf_class("matching.Envelope", kind=str, event_id=str)
+    rules = {"ids": ids.body("event_id"), "type_from": ids.body("kind")}
+    shop.deploy(source=Source(topics=["orders"]), **rules).on("placed", into=envelope)
+    body = envelope(kind="refunded", event_id="e-1").SerializeToString()
+
+    async with shop.running(Message(type="orders", payload=body)):
+        [row] = await shop.stored()
+
+    assert (row.message.type, row.message.id) == ("refunded", "e-1")
