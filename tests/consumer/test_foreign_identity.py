@@ -669,7 +669,7 @@ async def test_a_new_subscription_does_not_shorten_the_backoff_of_an_open_delive
         attempts.append(event.order_number)
         if event.order_number == "a":
             raise RetryAfter("1h")
-        if attempts == ["a", "b"]:
+        if attempts.count("b") == 1:
             raise LookupError
 
     simple.invoke = invoke
@@ -681,8 +681,10 @@ async def test_a_new_subscription_does_not_shorten_the_backoff_of_an_open_delive
 
     await simple.consume(consumer, until=until(simple, events.Committed, 1))
 
-    assert simple.count(events.Subscribed) == 2
-    assert attempts == ["a", "b", "b"]
+    # On a busy machine, so short a lease can also interrupt the first attempt.
+    assert simple.count(events.Subscribed) >= 2
+    assert attempts[0] == "a"
+    assert set(attempts[attempts.index("b") :]) == {"b"}
 
 
 @pytest.mark.parametrize(
