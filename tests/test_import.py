@@ -55,7 +55,7 @@ def test_the_import_loads_only_what_declarations_need():
     loaded = modules_after("from postroom import Postroom")
 
     assert [name for name in loaded if name.startswith(ONLY_FOR_RUNNING)] == []
-    assert len(loaded) <= 80
+    assert len(loaded) <= 85
 
 
 async def test_deferring_a_task_loads_no_consumer_relay_or_other_database(tmp_path):
@@ -66,7 +66,7 @@ async def test_deferring_a_task_loads_no_consumer_relay_or_other_database(tmp_pa
     loaded = modules_after(DEFERS_A_TASK, tmp_path)
 
     assert [name for name in loaded if name.startswith(ONLY_FOR_RUNNING + other_stores)] == []
-    assert len(loaded) <= 211
+    assert len(loaded) <= 218
 
 
 def test_opening_an_application_loads_its_relay_and_consumers():

@@ -18,7 +18,7 @@ from postroom import events
 from postroom.connections import aiosqlite_transactions, run, run_async, sqlite3_transactions
 from postroom.consumer import AsyncBatchContext, BatchContext, Consumer
 from postroom.consumer.attempts.batches import BatchItem, invocations
-from postroom.consumer.handlers import BatchHandler
+from postroom.consumer.handler_functions import BatchHandler
 from postroom.message import Message
 from postroom.retry import Backoff, RetryPolicy
 from postroom.statement import Statement

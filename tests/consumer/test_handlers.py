@@ -7,7 +7,8 @@ from functools import wraps
 import pytest
 
 from postroom import Consumer, Message, message
-from postroom.consumer.handlers import Handlers, is_async
+from postroom.consumer.handler_functions import is_async
+from postroom.consumer.handlers import Handlers
 from postroom.errors import PostroomError, SettingsError, Undecodable, UnknownType
 from postroom.stores.memory import MemoryStore
 

@@ -10,7 +10,7 @@ from functools import partial, wraps
 import pytest
 
 from postroom import Backoff, Postroom, RetryPolicy, Route, Settings, events
-from postroom.consumer.handlers import with_context
+from postroom.consumer.handler_functions import with_context
 from postroom.errors import HandlerTimeout, SettingsError
 from postroom.store import Query
 from postroom.stores.memory import MemoryStore

@@ -279,6 +279,21 @@ async def test_a_bound_outbox_collects_what_is_recorded_after_the_last_commit(lo
     assert (local.errors(), local.sent()) == ([], 2)
 
 
+async def test_a_bound_outbox_takes_a_put_before_a_statement_and_after_a_commit(local):
+    outbox = SessionOutbox(local.store)
+    outbox.bind(local.sessions)
+
+    def service(session, order, _context):
+        outbox.put(session, Invoiced("ann", 1))
+        create(session, order)
+        session.commit()
+        outbox.put(session, Invoiced("ann", 2))
+
+    await deliver(local.calling(service), OrderPlaced("ann", 1))
+
+    assert (local.errors(), local.sent()) == ([], 2)
+
+
 async def test_a_listener_may_put_into_a_bound_outbox_at_the_real_commit(local):
     outbox = SessionOutbox(local.store)
 

@@ -28,7 +28,8 @@ _NOT_AWAITED_BEFORE_COMMIT = (
 _FORWARDING_MODULES = frozenset(
     {
         "postroom.app.postroom",
-        "postroom.consumer.handlers",
+        "postroom.consumer.contexts",
+        "postroom.consumer.handler_functions",
         "postroom.tasks.task",
         "postroom.tasks.declaring",
     }

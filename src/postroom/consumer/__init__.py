@@ -6,7 +6,7 @@ packages define what users declare.
 """
 
 from postroom.consumer.consumer import Consumer
-from postroom.consumer.handlers import (
+from postroom.consumer.contexts import (
     AsyncBatchContext,
     AsyncCallContext,
     AsyncContext,

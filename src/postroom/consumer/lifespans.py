@@ -24,7 +24,7 @@ from postroom._internal.replacement import request_replacement
 from postroom._internal.tasks import to_its_end, unless_stopped
 from postroom.connections.redaction import redact_error
 from postroom.consumer.failures import reason_of
-from postroom.consumer.handlers import accepts, function_name
+from postroom.consumer.handler_functions import accepts, function_name
 from postroom.errors import SettingsError
 
 T = TypeVar("T")

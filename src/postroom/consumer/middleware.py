@@ -9,16 +9,15 @@ from contextlib import AsyncExitStack, ExitStack, asynccontextmanager, contextma
 from functools import partial
 from typing import Any
 
-from postroom.consumer.handlers import (
+from postroom.consumer.contexts import batch_context
+from postroom.consumer.handler_functions import (
     BatchHandler,
-    Handlers,
-    Middleware,
     accepts,
-    batch_context,
     function_name,
     is_async,
     require_run,
 )
+from postroom.consumer.handlers import Handlers, Middleware
 from postroom.consumer.registration import Handler
 from postroom.errors import SettingsError
 

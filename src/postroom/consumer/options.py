@@ -20,13 +20,8 @@ from postroom.consumer.decorators import (
     HandlerDecorator,
     HandlerOptions,
 )
-from postroom.consumer.handlers import (
-    SHORTEST_TIMEOUT,
-    BatchHandler,
-    Handlers,
-    Middleware,
-    require_types,
-)
+from postroom.consumer.handler_functions import BatchHandler
+from postroom.consumer.handlers import SHORTEST_TIMEOUT, Handlers, Middleware, require_types
 from postroom.consumer.middleware import as_middleware
 from postroom.consumer.rate_limit import RateLimit
 from postroom.consumer.result import Action

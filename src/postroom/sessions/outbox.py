@@ -18,7 +18,13 @@ from postroom.codecs.unique import Unique, options_of
 from postroom.connections import require_transaction
 from postroom.connections.await_check import must_await
 from postroom.connections.sqlalchemy import autoflush
-from postroom.connections.sqlalchemy_sessions import UNBOUND, check_outer_commit, join, write_bind
+from postroom.connections.sqlalchemy_sessions import (
+    UNBOUND,
+    check_outer_commit,
+    join,
+    outer_transactions,
+    write_bind,
+)
 from postroom.errors import NoTransaction, PutRefused
 from postroom.message import Limits, Message
 from postroom.outbox import (
@@ -180,6 +186,8 @@ class SessionOutbox:
         return _SyncPort(self, session)
 
     def _open(self, session: Session) -> tuple[PendingMessages, SessionTransaction]:
+        if not session.in_transaction() and session in outer_transactions:
+            session.begin()  # with `savepoint_commits`, the consumer's transaction is still open
         owner = current(session)
         if owner is None:
             raise NoTransaction(

@@ -8,7 +8,7 @@ from types import NoneType, SimpleNamespace, UnionType
 from typing import Any, Union, get_args, get_origin, get_type_hints
 
 from postroom.consumer import AsyncCallContext, AsyncContext, CallContext, Context
-from postroom.consumer.handlers import UNEVALUATED
+from postroom.consumer.handler_functions import UNEVALUATED
 
 CONTEXTS = (Context, CallContext, AsyncContext, AsyncCallContext)
 _UNRESOLVED = (NameError, AttributeError, TypeError, SyntaxError)

@@ -23,7 +23,7 @@ from postroom.codecs import decode
 from postroom.codecs.errors import JSON_ERRORS
 from postroom.codecs.serializers import models_in, reader, to_json, unsupported_class
 from postroom.codecs.task_values import Converter, constraint_check, restore_untyped, store_untyped
-from postroom.consumer.handlers import UNEVALUATED
+from postroom.consumer.handler_functions import UNEVALUATED
 from postroom.consumer.task_rules import UNSET, TaskRules
 from postroom.errors import InvalidMessage, SettingsError, Undecodable, UnknownType
 from postroom.message import Message, is_sensitive, message

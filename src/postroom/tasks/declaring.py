@@ -9,7 +9,7 @@ from typing import Any, ParamSpec, Protocol, TypeVar, Unpack, overload
 from postroom._internal.captures import captures
 from postroom._internal.durations import Duration
 from postroom.consumer import Consumer
-from postroom.consumer.handlers import store_of_context
+from postroom.consumer.contexts import store_of_context
 from postroom.errors import PutRefused, SettingsError
 from postroom.schedule import Missed, Schedule, check_missed
 from postroom.store import Writer

@@ -9,7 +9,7 @@ from typing import Any
 
 from postroom.abilities.tasks import RunsTasks
 from postroom.consumer import Consumer
-from postroom.consumer.handlers import UNEVALUATED, is_async
+from postroom.consumer.handler_functions import UNEVALUATED, is_async
 from postroom.consumer.task_rules import ERROR, HOOK_SUFFIX, POSITIONAL, TICK, TaskRules
 from postroom.errors import SettingsError
 from postroom.message import Message

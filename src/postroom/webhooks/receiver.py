@@ -17,7 +17,7 @@ from postroom.connections.outages import caused_by_setup
 from postroom.connections.transaction import JoinedTransaction, join, join_async
 from postroom.consumer import Consumer
 from postroom.consumer.failures import reason_without_sql
-from postroom.consumer.handlers import is_async
+from postroom.consumer.handler_functions import is_async
 from postroom.consumer.options import ConsumerArguments
 from postroom.errors import SettingsError, UnknownType
 from postroom.message import Message

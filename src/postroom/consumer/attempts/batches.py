@@ -30,7 +30,7 @@ from postroom.consumer.failures import (
     reason_of,
     requested_retry,
 )
-from postroom.consumer.handlers import BatchHandler
+from postroom.consumer.handler_functions import BatchHandler
 from postroom.consumer.registration import Handler, Registration
 from postroom.consumer.result import BatchOutcome, Result, Split
 from postroom.consumer.transactions.executor import Transaction

@@ -6,7 +6,7 @@ from typing import NamedTuple
 
 from postroom.abilities.workers import Bottleneck
 from postroom.consumer.attempts.stats import Success, Totals
-from postroom.consumer.handlers import is_async
+from postroom.consumer.handler_functions import is_async
 from postroom.consumer.options import ConsumerOptions
 from postroom.store import driver_of
 

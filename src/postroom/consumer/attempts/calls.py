@@ -31,8 +31,9 @@ from postroom.consumer.attempts.deduplication import Progress
 from postroom.consumer.attempts.handler_threads import threads_of
 from postroom.consumer.attempts.parts import AttemptParts
 from postroom.consumer.attempts.request import Attempt, LeasedRow, StoredRow
+from postroom.consumer.contexts import AsyncCallContext, CallContext, CallState
 from postroom.consumer.failures import LeaseLostError, warning
-from postroom.consumer.handlers import AsyncCallContext, CallContext, CallState, require_run
+from postroom.consumer.handler_functions import require_run
 from postroom.consumer.registration import Registration, private_copy
 from postroom.consumer.result import Result
 from postroom.consumer.scope import ContextScope

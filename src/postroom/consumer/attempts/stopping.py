@@ -44,7 +44,7 @@ from postroom.consumer.attempts.handler_threads import (
 from postroom.consumer.attempts.request import Attempt
 from postroom.consumer.attempts.running import PATIENCE, RunningAttempts
 from postroom.consumer.failures import CancelledByRequest, TimeLimitError
-from postroom.consumer.handlers import is_async
+from postroom.consumer.handler_functions import is_async
 from postroom.consumer.options import ConsumerOptions
 from postroom.consumer.result import Result
 from postroom.consumer.scope import ContextScope

@@ -10,7 +10,7 @@ from postroom._internal.store_clock import REFRESH_SECONDS, StoreClock
 from postroom._internal.tasks import cancel_until_done, unless_stopped, wait_at_most
 from postroom.broker import Delivery, GroupPreparer, Subscriber
 from postroom.consumer.attempts.shared import SharedParts
-from postroom.consumer.handlers import is_async
+from postroom.consumer.handler_functions import is_async
 from postroom.consumer.receiving.ack import Acknowledger
 from postroom.consumer.receiving.catch_up import CatchUp
 from postroom.consumer.receiving.checks import SubscriptionChecks

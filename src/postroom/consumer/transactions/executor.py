@@ -45,8 +45,9 @@ from postroom.connections.interrupts import (
 )
 from postroom.connections.outages import outage, tag_commit_error, too_many_connections
 from postroom.connections.transaction import join, join_async
+from postroom.consumer.contexts import AsyncContext, Context
 from postroom.consumer.failures import warning
-from postroom.consumer.handlers import AsyncContext, Context, is_async, require_run
+from postroom.consumer.handler_functions import is_async, require_run
 from postroom.consumer.options import ConsumerOptions
 from postroom.consumer.registration import Handler, Registration, private_copy
 from postroom.consumer.scope import (

@@ -1,0 +1,272 @@
+"""The contexts that handlers receive."""
+
+import asyncio
+import hashlib
+from collections.abc import Awaitable, Callable, Coroutine, Sequence
+from contextlib import nullcontext
+from dataclasses import dataclass, field
+from typing import TYPE_CHECKING, Any, Generic, NoReturn, TypeVar, Unpack
+
+from postroom.chain import OUTBOX
+from postroom.codecs import PutOptions
+from postroom.codecs.encoding import may_block
+from postroom.connections import AsyncConnection, SyncConnection
+from postroom.connections.await_check import AwaitCheck, must_await
+from postroom.connections.call_scope import CallScope
+from postroom.consumer.scope import ContextScope, guard_connection
+from postroom.message import Message
+from postroom.outbox import Outbox, PreparedPut, SyncOutbox, in_codec_thread, prepare_put
+from postroom.tracing import NO_SPAN, ProcessSpan
+
+T = TypeVar("T")
+A = TypeVar("A", bound=AsyncConnection)
+S = TypeVar("S", bound=SyncConnection)
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class _BaseContext:
+    consumer: str
+    """The consumer that handles the message."""
+    message: Message
+    """The received message."""
+    attempt: int | None
+    """1 for the first attempt; None if the broker does not count attempts."""
+    _span: ProcessSpan = field(default=NO_SPAN, repr=False, compare=False)
+    _tenant: str | None = field(default=None, repr=False)
+    _scope: ContextScope = field(default_factory=ContextScope, repr=False, compare=False)
+
+    @property
+    def tenant(self) -> str | None:
+        """The tenant of a `TenantConsumer`; otherwise the name of the outbox that sent the message.
+
+        None if that outbox has no name.
+        """
+        return self._tenant or self.message.headers.get(OUTBOX)
+
+    @property
+    def _await_check(self) -> AwaitCheck:
+        """Read by `must_await`."""
+        return self._scope.await_check
+
+    def report_progress(self, text: str) -> None:
+        """Show the text beside this attempt while it runs; the next heartbeat writes the last."""
+        self._scope.progress = str(text)
+
+    def raise_if_cancelled(self) -> None:
+        """Raise after a cancellation, a timeout or a lost lease, which cannot stop a thread."""
+        block = self._scope.block
+        if block is not None and block.error is not None:
+            self._scope.has_raised = True
+            raise block.error
+
+    def idempotency_key(self, step: str) -> str:
+        """Return an idempotency key for an external call, which the inbox cannot deduplicate.
+
+        The key depends only on the consumer, its tenant, the message id and `step`, so it is stable
+        across crashes, redeliveries and replays, and differs between steps.
+        """
+        parts = (self.consumer, self.message.id, step, *filter(None, [self._tenant]))
+        sized = b"".join(len(part.encode()).to_bytes(4) + part.encode() for part in parts)
+        return hashlib.sha256(sized).hexdigest()[:32]
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Context(_BaseContext, Generic[S]):
+    """The open transaction and the message, for a handler that is a plain function."""
+
+    connection: S = field(repr=False)
+    """The connection whose transaction commits the effect together with the inbox row."""
+    outbox: SyncOutbox
+
+    def put(self, *events: object, **options: Unpack[PutOptions]) -> tuple[Message, ...]:
+        """Put follow-up messages into the handler's transaction.
+
+        They carry the handled message's id as `causation-id` and its correlation id, and continue
+        its trace. Raises NoTransaction after the handler has returned.
+        """
+        with self._scope, self._scope.caused_by(self.message), self._span.for_put():
+            return self.outbox.put(self.connection, *events, **options)
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class AsyncContext(_BaseContext, Generic[A]):
+    """The open transaction and the message, for a handler that is a coroutine function."""
+
+    connection: A = field(repr=False)
+    """The connection whose transaction commits the effect together with the inbox row."""
+    outbox: Outbox
+
+    @must_await
+    async def put(self, *events: object, **options: Unpack[PutOptions]) -> tuple[Message, ...]:
+        """Put follow-up messages into the handler's transaction.
+
+        They carry the handled message's id as `causation-id` and its correlation id, and continue
+        its trace. Raises NoTransaction after the handler has returned.
+        """
+        with self._scope, self._scope.caused_by(self.message), self._span.for_put():
+            return await self.outbox.put(self.connection, *events, **options)
+
+
+@dataclass(slots=True)
+class CallState:
+    """What a handler without a transaction has asked for so far."""
+
+    outbox: SyncOutbox
+    note: Callable[[str], None]
+    in_thread: Callable[[Callable[[], Any], CallScope], Awaitable[Any]]
+    thread_scope: CallScope = nullcontext
+    puts: list[PreparedPut] = field(default_factory=list)
+    error: BaseException | None = None
+    """Why it must stop."""
+    threads: list[asyncio.Future[Any]] = field(default_factory=list)
+    """The calls of `run_sync`, which outlast a cancelled handler."""
+
+    def interrupt(self, error: BaseException) -> None:
+        """Tell the handler to stop; this error takes the place of a timeout."""
+        self.error = error
+
+    abandon_commit = interrupt
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class _BaseCallContext(_BaseContext):
+    _call: CallState = field(repr=False, compare=False)
+
+    def note(self, text: str) -> None:
+        """Add a line to the message's timeline, such as the status of a response."""
+        self._call.note(str(text))
+
+    def _add_put(self, events: Sequence[object], options: PutOptions) -> tuple[Message, ...]:
+        with self._scope, self._scope.caused_by(self.message), self._span.for_put():
+            prepared = prepare_put(self._call.outbox, events, options)
+            self._call.puts.append(prepared)
+        return prepared.messages
+
+    if not TYPE_CHECKING:
+
+        @property
+        def connection(self) -> NoReturn:
+            raise AttributeError(
+                "a handler with transaction=False has no connection: put a message for a "
+                "transactional handler, or open a short transaction of your own; a task's hook "
+                "gets one with on_failure(transaction=True)"
+            )
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class CallContext(_BaseCallContext):
+    """The message, for a plain function with `transaction=False`."""
+
+    def put(self, *events: object, **options: Unpack[PutOptions]) -> tuple[Message, ...]:
+        """Put follow-up messages; they commit with the inbox row, after the handler returns.
+
+        Only then is a unique put checked, so the result does not show a duplicate.
+        """
+        return self._add_put(events, options)
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class AsyncCallContext(_BaseCallContext):
+    """The message, for a coroutine function with `transaction=False`."""
+
+    def put(
+        self, *events: object, **options: Unpack[PutOptions]
+    ) -> Coroutine[Any, Any, tuple[Message, ...]]:
+        """Put follow-up messages; see `CallContext.put`."""
+        return self._put(events, options)
+
+    def run_sync(self, function: Callable[..., T], *arguments: object) -> Coroutine[Any, Any, T]:
+        """Call a blocking function in a handler thread, where Django's and Flask's ORMs work."""
+        return self._run_sync(lambda: function(*arguments))
+
+    @must_await
+    async def _put(self, events: Sequence[object], options: PutOptions) -> tuple[Message, ...]:
+        if not may_block(events, options):
+            return self._add_put(events, options)
+        with self._scope, self._scope.caused_by(self.message), self._span.for_put():
+            prepared = await in_codec_thread(
+                lambda: prepare_put(self._call.outbox, events, options)
+            )
+            self._call.puts.append(prepared)
+        return prepared.messages
+
+    @must_await
+    async def _run_sync(self, function: Callable[[], T]) -> T:
+        call = self._call
+        is_awaited = True
+
+        def run_unless_cancelled() -> T | None:
+            # The error alone is not enough: a handler may await its cleanup after a timeout.
+            return function() if is_awaited or call.error is None else None
+
+        async def result_or_error() -> tuple[Any, Exception | None]:
+            try:
+                return await call.in_thread(run_unless_cancelled, call.thread_scope), None
+            except Exception as error:  # an error tracker records the variables of a failed task
+                return None, error
+
+        thread = asyncio.create_task(result_or_error())
+        call.threads.append(thread)
+        result: T
+        try:
+            result, error = await asyncio.shield(thread)
+        finally:
+            is_awaited = False
+        if error is not None:
+            raise error
+        return result
+
+
+def store_of_context(context: Any) -> object:
+    """Return the store into which a handler's context puts."""
+    outbox = context._call.outbox if isinstance(context, _BaseCallContext) else context.outbox  # noqa: SLF001
+    encoder = getattr(outbox, "_encoder", None)  # a test may pass a mock
+    return getattr(encoder, "store", None)
+
+
+class _BaseBatchContext:
+    __slots__ = ()
+    each: Sequence[_BaseContext]
+
+    def report_progress(self, text: str) -> None:
+        """See `Context.report_progress`."""
+        self.each[0].report_progress(text)
+
+    def raise_if_cancelled(self) -> None:
+        """See `Context.raise_if_cancelled`."""
+        self.each[0].raise_if_cancelled()
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class BatchContext(_BaseBatchContext, Generic[S]):
+    """The open transaction and the messages, for a sync batch handler."""
+
+    connection: S = field(repr=False)
+    """The connection whose transaction commits all effects together with the inbox rows."""
+    each: Sequence[Context[S]]
+    """One context per event, in the same order, with its message, `idempotency_key` and `put`."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class AsyncBatchContext(_BaseBatchContext, Generic[A]):
+    """The open transaction and the messages, for an async batch handler."""
+
+    connection: A = field(repr=False)
+    """The connection whose transaction commits all effects together with the inbox rows."""
+    each: Sequence[AsyncContext[A]]
+    """One context per event, in the same order, with its message, `idempotency_key` and `put`."""
+
+
+def _scope_of(context: Any) -> ContextScope | None:
+    first = next(iter(getattr(context, "each", ())), context)
+    return first._scope if isinstance(first, _BaseContext) else None  # noqa: SLF001
+
+
+for _context in (Context, AsyncContext, BatchContext, AsyncBatchContext):
+    guard_connection(_context, _scope_of)
+
+
+def batch_context(contexts: Sequence[Any]) -> object:
+    """Return the context of a batch handler, given those of its events."""
+    kind = BatchContext if isinstance(contexts[0], Context) else AsyncBatchContext
+    return kind(connection=contexts[0].connection, each=contexts)
