@@ -384,3 +384,21 @@ def test_the_logical_type_uuid_fits_a_text_field(schema_registry):
     order = Order(str(uuid4()), 1)
 
     assert decode(encode(order), Order) == order
+
+
+async def test_a_key_field_of_bytes_agrees_with_its_decoded_key(simple):
+    codec = Codec(encode_key=lambda key, _: b"\0" + key, decode_key=lambda data, _: data[1:])
+
+    @message("counted", key="id", version="step", codec=codec)
+    @dataclass
+    class Counted:
+        id: bytes
+        step: int
+
+    consumer = bare_consumer(simple)
+    consumer.on(Counted)(lambda _: None)
+    received = replace(as_received(encode(Counted(b"ab", 3))), id="1", version=None)
+
+    identified = Identifier(consumer).of_sample(Sample(message=received)).message
+
+    assert (identified.key, identified.version) == ("YWI=", 3)

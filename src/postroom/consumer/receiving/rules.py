@@ -7,7 +7,6 @@ declares.
 from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import replace
-from enum import Enum
 from typing import Any
 from uuid import UUID
 
@@ -17,6 +16,7 @@ from postroom.codecs import flaw
 from postroom.codecs.custom import decode_key
 from postroom.codecs.decoding import TEXT_FIELDS, Body
 from postroom.codecs.foreign import envelope_types
+from postroom.codecs.keys import is_spelling_of, key_text
 from postroom.codecs.serializers import codec_of, field_value, has_default_value, wire_name
 from postroom.consumer.attempts.rule_counts import RuleCounts, rule_title
 from postroom.consumer.options import ConsumerOptions
@@ -252,7 +252,8 @@ class Rules:
         except Exception:  # the attempt reports it, and `park` and `erase` still need the key
             key, version = (self._raw_field(message, registration.into, name) for name in names)
         else:
-            key, version = (self._field(event, name) for name in names)
+            key = self._field(event, declared.key, message.key)
+            version = self._field(event, declared.version)
             if message.version is None and self._options.versions is not None:
                 is_default = self._is_omitted(message, event, declared.version)
         return key or None, _version(version), is_default
@@ -264,7 +265,7 @@ class Rules:
             return False
         return self._raw_field(message, cls, name) is None
 
-    def _field(self, event: object, name: str | None) -> str | None:
+    def _field(self, event: object, name: str | None, key: str | None = None) -> str | None:
         if name is None:
             return None
         try:
@@ -273,7 +274,8 @@ class Rules:
             problem = f"the field {name!r} of {type(event).__qualname__} cannot be read"
             self.warn(f"{problem}, so its messages may lose their order", "correct its @message")
             return None
-        return _text(value)
+        text = key_text(value, "field")
+        return key if key and text and is_spelling_of(key, value) else text
 
     def _raw_field(self, message: Message, cls: Any, name: str | None) -> str | None:
         body = Body(message, self._max_bytes)
@@ -357,14 +359,7 @@ def _read_text(option: str, rule: Rule, delivery: Delivery, body: Body) -> str |
             f"its {_FIELDS[option]} is a {type(value).__name__}; `{option}` must return a string, "
             "an int or None"
         )
-    return _text(value)
-
-
-def _text(value: object) -> str | None:
-    """Return a field's value as `put` writes it in a key."""
-    if isinstance(value, Enum):
-        value = value.value
-    return None if value is None else str(value)
+    return key_text(value, "field") or None
 
 
 def _version(text: str | None) -> int | None:
