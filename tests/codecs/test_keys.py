@@ -154,11 +154,11 @@ def test_an_avro_key_has_one_text_for_put_and_the_deserializer(schema_registry, 
         assert found == {(decode_key([codec], record_key, draft), record_key)}
 
 
-def test_a_key_field_of_bytes_may_look_serialized(schema_registry):
+def test_a_key_field_that_is_serialized_already_is_sent_as_it_is(schema_registry):
     order, _ = avro_class(schema_registry)
     key = encode(order(b"ab")).broker_fields.key
 
-    assert encode(order(key)).broker_fields.key == key[:5] + key
+    assert encode(order(key)).broker_fields.key == key
 
 
 def test_bytes_for_a_text_key_must_be_serialized(schema_registry):

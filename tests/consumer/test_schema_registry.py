@@ -387,7 +387,9 @@ def test_the_logical_type_uuid_fits_a_text_field(schema_registry):
 
 
 async def test_a_key_field_of_bytes_agrees_with_its_decoded_key(simple):
-    codec = Codec(encode_key=lambda key, _: b"\0" + key, decode_key=lambda data, _: data[1:])
+    codec = Codec(
+        encode_key=lambda key, _: b"\0" + key, decode_key=lambda data, _: data.split(b"\0")[1]
+    )
 
     @message("counted", key="id", version="step", codec=codec)
     @dataclass

@@ -27,7 +27,7 @@ def encode_payload(codec: Codec, event: object, draft: Message) -> bytes:
     return _encoded(codec, write, draft, "payload")
 
 
-def encode_key(codec: Codec, key: object, draft: Message, *, is_field: bool) -> tuple[str, bytes]:
+def encode_key(codec: Codec, key: object, draft: Message) -> tuple[str, bytes]:
     """Return the ordering key and the record's key. Raises like `encode_payload`.
 
     Bytes are a key that is serialized already, unless the codec's keys are bytes themselves.
@@ -38,7 +38,7 @@ def encode_key(codec: Codec, key: object, draft: Message, *, is_field: bool) -> 
     with suppress(InvalidMessage, ValueError):
         record_key = _serialized(codec, key, draft)
         is_key = codec.decode_key is None or decode_key([codec], record_key, draft) == text
-        if is_key and (is_field or not _is_serialized(codec, key, draft)):
+        if is_key and not _is_serialized(codec, key, draft):
             return text, record_key
     try:
         # The text that a put of the decoded key has, so that both share one order.

@@ -128,9 +128,7 @@ def encode_to(
             content = _content(event, encoded.payload, codec) if ids.by_content else b""
             identity = encoded.type, encoded.topic, encoded.key
             encoded = replace(encoded, id=ids.next_id(identity, content))
-    if codec is None:
-        return encoded
-    return _with_codec(encoded, codec, event, key, is_field=options.get("key") is None)
+    return encoded if codec is None else _with_codec(encoded, codec, event, key)
 
 
 def _content(event: object, payload: bytes, codec: Codec | None) -> bytes:
@@ -176,15 +174,13 @@ def _json_of(event: object, cls: Any, headers: Mapping[str, str]) -> bytes | Non
     return _sensitive_payload_of(event, cls) if SENSITIVE in headers else payload_of(event, cls)
 
 
-def _with_codec(
-    message: Message, codec: Codec, event: object, key: object, *, is_field: bool
-) -> Message:
+def _with_codec(message: Message, codec: Codec, event: object, key: object) -> Message:
     from postroom.codecs import custom  # noqa: PLC0415 - most classes have no codec
 
     draft: Any = replace(message, topic=message.topic or message.type, headers={**message.headers})
     record_key = None
     if key is not None and codec.encode_key is not None:
-        text, record_key = custom.encode_key(codec, key, draft, is_field=is_field)
+        text, record_key = custom.encode_key(codec, key, draft)
         draft = replace(draft, key=text)
     payload = None if event is None else custom.encode_payload(codec, event, draft)
     headers = MappingProxyType(draft.headers)
