@@ -6,7 +6,7 @@ import pytest
 
 from postroom.broker_fields import BrokerFields
 from postroom.brokers.kafka import KafkaBroker
-from postroom.brokers.kafka.mapping import message_of, record_of
+from postroom.brokers.kafka.mapping import message_of, record_of, with_timestamp
 from postroom.codecs.encoding import encode, normalized
 from postroom.errors import NotAttempted, RefusedForGood, RefusedForNow
 from postroom.message import FIELDS
@@ -155,3 +155,9 @@ def test_a_header_with_nul_can_be_forwarded():
     assert (
         header in record_of(encode({}, type="next", topic="next", headers=received.headers)).headers
     )
+
+
+def test_the_short_way_to_a_timestamp_writes_the_stored_form():
+    fields = BrokerFields(properties={"timestamp": 7}, is_received=True)
+
+    assert with_timestamp(message("m", topic="t"), 7).headers == {FIELDS: fields.to_header()}

@@ -1,15 +1,12 @@
 """What a consumer without a source makes of copied headers, and the time of a record."""
 
 from contextlib import asynccontextmanager
-from dataclasses import replace
 
 import pytest
 
 from postroom import Message, Postroom, Source, events, ids
-from postroom.broker_fields import BrokerFields
 from postroom.brokers.kafka import KafkaBroker
-from postroom.brokers.kafka.mapping import record_of, with_timestamp
-from postroom.message import FIELDS
+from postroom.brokers.kafka.mapping import record_of
 from tests.brokers.kafka.fixtures import everything, make_topic, put
 from tests.support.waiting import until
 
@@ -108,10 +105,3 @@ async def test_a_handler_reads_the_time_of_its_record(kitchen, log, mode):
         [record] = everything(log.servers, received.topic)
         assert received.broker_fields.properties == {"timestamp": record.timestamp()[1]}
     assert {received.broker_fields.key for received in kitchen.handled} == {None, b"\xff"}
-
-
-def test_the_short_way_to_a_timestamp_writes_the_stored_form():
-    plain = Message(type="t", payload=b"")
-    fields = BrokerFields(properties={"timestamp": 7}, is_received=True)
-
-    assert with_timestamp(plain, 7) == replace(plain, headers={FIELDS: fields.to_header()})
