@@ -14,7 +14,8 @@ import pytest
 from azure.servicebus import ServiceBusMessage
 
 from postroom import Consumer, Postroom, Route, Source, events, ids, message
-from postroom.broker import Builder
+from postroom.broker import ALL_TOPICS, Builder
+from postroom.brokers.sqs import mapping, names
 from postroom.cli.commands.topology import create_topology
 from postroom.consumer.receiving.identifier import Identifier
 from postroom.drivers import open_broker
@@ -23,7 +24,7 @@ from postroom.message import Message
 from postroom.operations import Operations
 from postroom.stores.sqlite import SqliteStore
 from postroom.testing.conformance.broker_stage import receive
-from tests.brokers.kafka.fixtures import make_topic, put
+from tests.brokers.kafka.fixtures import everything, make_topic, put
 from tests.brokers.redis.fixtures import ask, forget
 from tests.brokers.sqs.conftest import quick_retries, sqs
 from tests.support import nats
@@ -64,6 +65,8 @@ class System:
     source: Source = field(default_factory=Source)
     route: Route = field(default_factory=Route)
     send_to_queue: Callable | None = None
+    copy_headers: Callable | None = None
+    """Adds a message with `BODY`, and with all else of the queue's only message."""
 
 
 def opener(url, **options):
@@ -101,6 +104,11 @@ def on_rabbitmq(rabbit):
 
             return send
 
+        async def copy_headers():
+            original = channel.basic_get(name)
+            channel.basic_reject(original.delivery_tag, requeue=True)
+            channel.basic_publish(amqp.Message(BODY, **original.properties), "", name)
+
         yield System(
             opener(url, exchange=f"own-{name}", queue_type="classic"),
             "legacy.orders",
@@ -109,6 +117,7 @@ def on_rabbitmq(rabbit):
             Source(queue=name),
             Route(queue=name),
             sender("", name),
+            copy_headers,
         )
         channel.queue_delete(name)
 
@@ -122,8 +131,13 @@ def on_kafka(log):
         return lambda: asyncio.to_thread(put, log.servers, name, BODY)
 
     open_ = opener(log.url, group_prefix=log.prefix, partitions=1, replication=1)
-    source = Source(topics=[theirs])
-    return System(open_, topic, sender(topic), theirs, source, Route(topic=theirs), sender(theirs))
+
+    async def copy_headers():
+        [original] = everything(log.servers, theirs)
+        put(log.servers, theirs, BODY, key=original.key(), headers=original.headers())
+
+    queue = theirs, Source(topics=[theirs]), Route(topic=theirs), sender(theirs), copy_headers
+    return System(open_, topic, sender(topic), *queue)
 
 
 @pytest.fixture
@@ -147,6 +161,12 @@ async def on_nats(jetstream):
 async def on_redis(one_redis_url, prefix):
     stream = f"{prefix}-orders"
     await ask(one_redis_url, "XGROUP", "CREATE", stream, "theirs", "$", "MKSTREAM")
+
+    async def copy_headers():
+        [(_, fields)] = await ask(one_redis_url, "XRANGE", stream, "-", "+")
+        fields[fields.index(b"body") + 1] = BODY
+        await ask(one_redis_url, "XADD", stream, "*", *fields)
+
     yield System(
         opener(one_redis_url, prefix=prefix),
         "legacy.orders",
@@ -155,6 +175,7 @@ async def on_redis(one_redis_url, prefix):
         Source(stream=stream, payload_field="body"),
         Route(stream=stream, payload_field="body"),
         lambda: ask(one_redis_url, "XADD", stream, "*", "body", BODY),
+        copy_headers,
     )
     await ask(one_redis_url, "DEL", stream)
     forget(one_redis_url, prefix)
@@ -165,10 +186,16 @@ def sqs_system(account, *, suffix, by_url):
     fifo = {"FifoQueue": "true"} if suffix else {}
     url = account.sqs.create_queue(QueueName=name + suffix, Attributes=fifo)["QueueUrl"]
 
-    def send(queue_url):
+    def send(queue_url, **options):
         order = {"MessageGroupId": "k", "MessageDeduplicationId": uuid4().hex}
         order = order if queue_url.endswith(".fifo") else {}
-        account.sqs.send_message(QueueUrl=queue_url, MessageBody=BODY.decode(), **order)
+        account.sqs.send_message(QueueUrl=queue_url, MessageBody=BODY.decode(), **order, **options)
+
+    async def copy_headers():
+        [original] = account.sqs.receive_message(
+            QueueUrl=url, MessageAttributeNames=["All"], VisibilityTimeout=0
+        )["Messages"]
+        send(url, MessageAttributes=original["MessageAttributes"])
 
     def send_to_topic():
         urls = account.sqs.list_queues(QueueNamePrefix=f"{account.prefix}legacy")["QueueUrls"]
@@ -183,6 +210,7 @@ def sqs_system(account, *, suffix, by_url):
         Source(queue=queue),
         Route(queue=queue),
         lambda: asyncio.to_thread(send, url),
+        copy_headers,
     )
 
 
@@ -327,13 +355,31 @@ class ConformanceWithQueue(Conformance):
         assert sorted(handled) == [(system.queue, "plain"), (system.queue, "routed")]
 
 
+class ConformanceWithDigest(ConformanceWithQueue):
+    """NATS and Service Bus have no digest, and trust copied headers."""
+
+    async def test_copied_headers_give_another_body_neither_id_nor_type(self, system, tmp_path):
+        await send_by_route(system, tmp_path, system.route)
+        await system.copy_headers()
+
+        def already_sent():
+            return asyncio.sleep(0)
+
+        sent = await deliveries_of(system, system.source, system.queue, already_sent, already_sent)
+
+        original, copy = sorted(sent, key=lambda delivery: delivery.message.payload == BODY)
+        assert copy.message.id != original.message.id
+        assert row_of(system, system.source, original) == TABLE["named route", "queue"]
+        assert row_of(system, system.source, copy) == TABLE["plain client", "queue"]
+
+
 class TestEmbedded(Conformance):
     @pytest.fixture
     def system(self, on_embedded):
         return on_embedded
 
 
-class TestRabbitmq(ConformanceWithQueue):
+class TestRabbitmq(ConformanceWithDigest):
     @pytest.fixture
     def system(self, on_rabbitmq):
         return on_rabbitmq
@@ -357,21 +403,21 @@ class TestRabbitmq(ConformanceWithQueue):
 
 
 @pytest.mark.soak_except("test_a_queue")
-class TestSqs(ConformanceWithQueue):
+class TestSqs(ConformanceWithDigest):
     @pytest.fixture
     def system(self, on_sqs):
         return on_sqs
 
 
 @pytest.mark.soak
-class TestSqsFifoByUrl(ConformanceWithQueue):
+class TestSqsFifoByUrl(ConformanceWithDigest):
     @pytest.fixture
     def system(self, on_fifo_url):
         return on_fifo_url
 
 
 @pytest.mark.soak
-class TestKafka(ConformanceWithQueue):
+class TestKafka(ConformanceWithDigest):
     @pytest.fixture
     def system(self, on_kafka):
         return on_kafka
@@ -385,7 +431,7 @@ class TestNats(ConformanceWithQueue):
 
 
 @pytest.mark.soak_except("test_a_queue")
-class TestRedis(ConformanceWithQueue):
+class TestRedis(ConformanceWithDigest):
     @pytest.fixture
     def system(self, on_redis):
         return on_redis
@@ -396,3 +442,21 @@ class TestServiceBus(ConformanceWithQueue):
     @pytest.fixture
     def system(self, on_servicebus):
         return on_servicebus
+
+
+def test_sqs_reports_an_sns_topic_as_the_destination_and_keeps_it_in_a_replay():
+    source = names.Source(group="b", topic=ALL_TOPICS, queue="orders", sns_topics={}, own_name="b")
+    sent = mapping.encode(Message(type=TYPE, topic=TYPE, payload=BODY), fifo=False).fields
+    attributes = {
+        name: {"Type": "String", "Value": attribute["StringValue"]}
+        for name, attribute in sent["MessageAttributes"].items()
+    }
+    envelope = {"Type": "Notification", "MessageId": "1", "TopicArn": "arn:aws:sns:::events"}
+    envelope |= {"Message": sent["MessageBody"], "MessageAttributes": attributes}
+
+    received, _ = mapping.decode({"MessageId": "2", "Body": json.dumps(envelope)}, source)
+    copy = mapping.encode_copy(received, None, compress=False)
+    replayed, _ = mapping.decode({**copy, "MessageId": "3", "Body": copy["MessageBody"]}, source)
+
+    assert (received.topic, received.headers) == (TYPE, {"postroom-destination": "events"})
+    assert replayed == received
