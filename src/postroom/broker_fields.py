@@ -20,6 +20,13 @@ Value: TypeAlias = (
 """The value of a header or a property; each broker accepts only some of these types."""
 
 
+class _RecordTime(dict[str, "Value"]):
+    """The properties of a received Kafka record, which had none in 0.6.0.
+
+    Programs pass a received message's properties on, and must not start to send its time.
+    """
+
+
 @dataclass(frozen=True, slots=True, kw_only=True)
 class BrokerFields:
     """What `Message.broker_fields` returns."""
@@ -52,7 +59,9 @@ class BrokerFields:
             document["tombstone"] = True
         if self.headers:
             document["headers"] = _stored_table(self.headers)
-        if self.properties:
+        if isinstance(self.properties, _RecordTime):
+            document["record_time"] = self.properties["timestamp"]
+        elif self.properties:
             document["properties"] = _stored_table(self.properties)
         if self.is_received:
             document["received"] = True
@@ -63,11 +72,14 @@ class BrokerFields:
         """Read the stored form. Any other text has no fields, because anyone can send a header."""
         try:
             document = json.loads(text)
+            properties = _restored_table(document.get("properties", {}))
+            if "record_time" in document:
+                properties = _RecordTime(timestamp=int(document["record_time"]))
             return cls(
                 key=b64decode(document["key"]) if "key" in document else None,
                 tombstone=document.get("tombstone") is True,
                 headers=_restored_table(document.get("headers", {})),
-                properties=_restored_table(document.get("properties", {})),
+                properties=properties,
                 decoded_key=document.get("decoded_key"),
                 is_received=document.get("received") is True,
             )

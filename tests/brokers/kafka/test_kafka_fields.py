@@ -157,7 +157,14 @@ def test_a_header_with_nul_can_be_forwarded():
     )
 
 
-def test_the_short_way_to_a_timestamp_writes_the_stored_form():
-    fields = BrokerFields(properties={"timestamp": 7}, is_received=True)
+@pytest.mark.parametrize("key", [b"k", b"\xff"])
+def test_a_records_time_is_sent_on_only_by_name(key):
+    received = with_timestamp(message_of("t", key, b"{}", [("postroom-id", b"1")]), 7)
+    properties = received.broker_fields.properties
 
-    assert with_timestamp(message("m", topic="t"), 7).headers == {FIELDS: fields.to_header()}
+    def sent_time(**options):
+        return encode(received, **options).broker_fields.properties.get("timestamp")
+
+    assert properties == {"timestamp": 7}
+    assert (sent_time(), sent_time(properties=properties)) == (None, None)
+    assert sent_time(properties={"timestamp": properties["timestamp"]}) == 7

@@ -10,7 +10,7 @@ from zlib import crc32
 
 from postroom._internal.clock import nearest_moment, to_micros
 from postroom._internal.cloudevents import OURS, SPECVERSION, Binding
-from postroom.broker_fields import BrokerFields, Value
+from postroom.broker_fields import BrokerFields, Value, _RecordTime
 from postroom.brokers.mapping import decode_text, invalid_unicode, is_binary
 from postroom.codecs import received
 from postroom.codecs.validation import MAX_KEY_BYTES
@@ -292,9 +292,10 @@ def message_of(
 def with_timestamp(message: Message, timestamp: int) -> Message:
     """Return a received message with its record's time, in milliseconds, as a property."""
     if FIELDS in message.headers:
-        fields = replace(message.broker_fields, properties={"timestamp": timestamp}).to_header()
+        properties = _RecordTime(timestamp=timestamp)
+        fields = replace(message.broker_fields, properties=properties).to_header()
     else:  # the same text, at a tenth of the cost
-        fields = f'{{"properties":{{"timestamp":{timestamp}}},"received":true}}'
+        fields = f'{{"record_time":{timestamp},"received":true}}'
     return message.with_headers({**message.headers, FIELDS: fields})
 
 
