@@ -91,6 +91,19 @@ def test_each_way_to_put_names_its_line(app, engine, expect, kind):
         lines.append(here(app.put(session.connection(), PLACED)))
 
 
+@pytest.mark.parametrize("flushes", [False, True])
+def test_a_put_that_is_dropped_with_other_changes_is_no_error(app, engine, caplog, flushes):
+    with Harness(app), Session(engine) as session:
+        session.commit()
+        session.add(Order("1"))
+        if flushes:
+            session.flush()
+        app.put(session, PLACED)
+        session.close()
+
+    assert [record.levelno for record in caplog.records] == [logging.WARNING]
+
+
 @pytest.mark.parametrize("ending", ["remove", "collect"])
 def test_a_scoped_session_is_removed_or_only_collected(app, engine, expect, ending):
     sessions = scoped_session(sessionmaker(engine))

@@ -144,6 +144,9 @@ def _has_committed(target: Session | Connection) -> bool:
 
 
 def _add(target: Session | Connection, store: object, messages: Iterable[Message]) -> None:
+    if isinstance(target, Session) and (target.new or target.deleted or target.dirty):
+        _on_change(target)
+        return
     in_task = takewhile(lambda frame: _module(frame) != "asyncio.events", _stack())
     callers = list(dropwhile(_is_ours, in_task))
     line = "an unknown line"  # a coroutine that was given to a task, as by `gather`, has no caller
@@ -244,6 +247,13 @@ def _on_begin(session: Session, transaction: SessionTransaction, connection: Con
         _, _, _, is_own = transaction._connections[connection]  # noqa: SLF001
         if is_own:
             setattr(connection, _SESSION, ref(session))
+
+
+@event.listens_for(Session, "after_flush")
+def _on_change(session: Session, *_: object) -> None:
+    """A put beside other changes shares their fate, so a close is an ordinary way to drop both."""
+    if vars(session).pop(_COMMIT, None) is not None:
+        _forget(session)
 
 
 @event.listens_for(Session, "before_commit")
