@@ -277,7 +277,7 @@ async def test_a_rule_that_never_finds_its_field_gets_a_note_and_fails_rehearse(
     failed = await operations.rehearse(consumers=[wrong])
     passed = await operations.rehearse(consumers=[consumer_of(simple, **{option: right})])
 
-    problem = f"{option}=ids.body('numbr') has found nothing in"
+    problem = f"ids.body('numbr') of `{option}` has found nothing in"
     assert [f"{problem} 2 messages" in note for note in notes] == [True]
     assert any(problem in warning for warning in warnings(simple))
     assert (failed.failures, passed.failures) == (3, 0)

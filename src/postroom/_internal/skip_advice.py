@@ -173,6 +173,7 @@ def rule_advice(option: str, rule: str, missed: int) -> Advice:
     return Advice(
         option,
         missed,
-        f"{option}={rule} has found nothing in {messages}, {effect}",
+        # Without `=`, or `key_from` would be redacted like a secret.
+        f"the rule {rule} of `{option}` has found nothing in {messages}, {effect}",
         f"correct the field's name in `{option}`, or remove the rule",
     )
