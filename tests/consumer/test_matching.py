@@ -2,13 +2,14 @@
 
 import logging
 from contextlib import asynccontextmanager
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 
 import pytest
 
 from postroom import Message, Postroom, Route, Source, events, ids, message
 from postroom._internal.combinations import warn_once
 from postroom._internal.endpoint import Endpoint
+from postroom.broker import Sample
 from postroom.cli.commands.topology import create_topology
 from postroom.codecs import encode
 from postroom.consumer.receiving.checks import unsupported_names
@@ -178,6 +179,14 @@ def test_the_error_of_a_near_miss_names_the_fix(shop, name, fields, hint):
     assert hint in shop.error_for(**fields)
 
 
+def test_the_error_says_that_a_pattern_as_topic_only_subscribes(shop):
+    shop.deploy().on("placed", topic="order.*.placed")
+
+    error = shop.error_for(type="order.eu.placed", topic="order.eu.placed")
+
+    assert 'name the handler on("order.*.placed")' in error
+
+
 def test_a_queues_handler_does_not_take_another_routing_key(shop):
     shop.deploy(source=Source(queue="orders"), errors={UnknownType: "ignore"}).on("orders")
     identifier = Identifier(shop.consumer)
@@ -192,28 +201,47 @@ def test_a_queues_handler_does_not_take_another_routing_key(shop):
 
 Placed = protobuf_class("matching.Placed", event_id=str, order_id=str)
 Refunded = protobuf_class("matching.Refunded", order_id=str, event_id=str)
+RULES = {"source": Source(topics=["orders"]), "ids": ids.body("event_id")}
 
 
 def refund(event_id):
     body = Refunded(order_id="o-1", event_id=event_id).SerializeToString()
-    return Message(type="matching.Refunded", topic="orders", key="o-1", payload=body)
+    return Message(type="refunded", topic="orders", key="o-1", payload=body)
 
 
 @pytest.mark.parametrize("key_from", [None, ids.body("order_id")], ids=["own key", "key_from"])
 async def test_a_protobuf_type_waits_for_its_own_class(shop, key_from):
-    options = {"source": Source(topics=["orders"]), "ids": ids.body("event_id")}
-    shop.deploy(key_from=key_from, **options).on(Placed)
+    shop.deploy(key_from=key_from, **RULES).on(Placed)
 
     async with shop.running(refund("e-1"), refund("e-2"), refund("e-1")):
         rows = await shop.stored()
     assert len(rows) == 3
     assert State.DEAD not in {row.state for row in rows}
 
-    shop.deploy(key_from=key_from, **options).on(Placed, Refunded)
+    shop.deploy(key_from=key_from, **RULES).on("refunded", into=Refunded)
     async with shop.running():
         await until(lambda: len(shop.handled) == 2 and shop.count(events.Duplicate) == 1)
 
     assert shop.handled == [(None, "e-1"), (None, "e-2")]
+
+
+def test_a_protobuf_type_without_a_handler_keeps_its_key(shop):
+    shop.deploy(key_from=ids.body("order_id"), **RULES).on(Placed)
+    same_layout = Placed(event_id="e-1", order_id="o-1").SerializeToString()
+    sent = Message(type="paid", topic="orders", payload=same_layout)
+
+    identified = Identifier(shop.consumer).of_sample(Sample(message=sent))
+
+    assert (identified.message.key, identified.has_placeholder_id) == ("o-1", True)
+
+
+def test_a_protobuf_type_that_names_an_imported_class_is_read_with_it(shop):
+    shop.deploy(key_from=ids.body("order_id"), **RULES).on(Placed)
+    sent = replace(refund("e-1"), type="matching.Refunded", key=None)
+
+    identified = Identifier(shop.consumer).of_sample(Sample(message=sent)).message
+
+    assert (identified.id, identified.key) == ("e-1", "o-1")
 
 
 async def test_a_protobuf_envelope_that_names_the_type_also_gives_the_id(shop):

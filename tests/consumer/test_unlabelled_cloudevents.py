@@ -6,7 +6,7 @@ from math import inf
 
 import pytest
 
-from postroom import Desk, Message, Source, events, ids, message
+from postroom import Codec, Desk, Message, Source, events, ids, message
 from postroom.broker import Sample
 from postroom.brokers.kafka import mapping as kafka
 from postroom.brokers.nats import mapping as nats
@@ -175,3 +175,38 @@ async def test_a_dead_letter_that_lacked_its_id_is_replayed(simple):
     await simple.consume(consumer, until=until(simple, events.Committed | events.DeadLettered, 1))
 
     assert seen == [("shop 42", Placed(7, "a"))]
+
+
+def as_put(content_type="application/json"):
+    fields = {"type": "placed", "topic": "orders", "headers": {"postroom-seq": "1"}}
+    return Message(id=new_id_text(), payload=envelope(), content_type=content_type, **fields)
+
+
+@pytest.mark.parametrize("content_type", ["application/json", ENVELOPE])
+def test_an_envelope_that_was_put_stays_wrapped_with_a_warning(simple, content_type):
+    problems = []
+    consumer = bare_consumer(simple, source=Source(topics=["orders"]))
+    consumer.on("placed", into=dict)(lambda _: None)
+    identifier = Identifier(consumer, lambda problem, _fix: problems.append(problem))
+
+    identified = identifier.of_sample(Sample(message=as_put(content_type)))
+
+    assert identified.message.payload == envelope()
+    assert "its handler gets the envelope" in problems[0]
+
+
+@pytest.mark.parametrize("sent", [arrived(), as_put()], ids=["before the move", "after it"])
+def test_rules_and_a_codec_read_an_envelope_from_either_producer(simple, sent):
+    unwrap = Codec(decode=lambda received: json.loads(received.payload)["data"])
+
+    @message("placed", key="customer", codec=unwrap)
+    class Wrapped(Placed): ...
+
+    rules = {"ids": ids.joined(ids.body("source"), ids.body("id")), "type_from": ids.body("type")}
+
+    assert handled(simple, sent, into=Wrapped, **rules) == (
+        "shop:42",
+        "placed",
+        "a",
+        Wrapped(7, "a"),
+    )

@@ -183,7 +183,7 @@ def _read_foreign(message: Message, cls: type[T], revisions: _Revisions, max_byt
 class Body:
     """A message's payload as plain data, parsed at the first use."""
 
-    __slots__ = ("_data", "_max_bytes", "_message", "codec")
+    __slots__ = ("_data", "_max_bytes", "_message", "codec", "is_guess")
 
     def __init__(self, message: Message, max_bytes: int = MAX_DECOMPRESSED) -> None:
         """A compressed payload may expand to at most `max_bytes`."""
@@ -192,6 +192,8 @@ class Body:
         self._data: object = None
         self.codec: Codec | None = None
         """Reads the payload, if that is not JSON."""
+        self.is_guess = False
+        """Whether the codec is that of another type's class."""
 
     @property
     def is_parsed(self) -> bool:

@@ -164,7 +164,14 @@ class Matcher:
         for name in self._by_type:
             if "*" in name and matches_glob([name], kind) and not matches_pattern(name, kind):
                 return f"in the handler's {name}, * is one whole word; # is any number of words"
-        if kind == topic:
+        return self._topic_hint(message)
+
+    def _topic_hint(self, message: Message) -> str | None:
+        topic = message.topic
+        if message.type == topic:
+            for name in filter(is_pattern, self._by_topic):
+                if matches_pattern(name, topic):
+                    return f'topic="{name}" only subscribes; name the handler on("{name}")'
             is_foreign = made_at(message.id) is None
             hint = "if its type is in a header or the body, set `type_from` on the consumer"
             return hint if is_foreign else None

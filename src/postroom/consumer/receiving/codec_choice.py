@@ -1,27 +1,40 @@
 """Choose the codecs with which a consumer's rules read a body and a key."""
 
+from postroom.codecs.serializers import codec_of
 from postroom.consumer.handlers import Handlers
 from postroom.consumer.registration import Registration
 from postroom.message import Codec, Message, is_protobuf
 
 
-def body_codec(handlers: Handlers, message: Message, *, is_typed: bool = True) -> Codec | None:
-    """Return the codec of the message's handler, or the one that all classes share; None for JSON.
-
-    A Protobuf class parses any other type's bytes too, into wrong fields. So it is shared only
-    until the type is known, for a `type_from` that reads the body.
-    """
+def body_codec(handlers: Handlers, message: Message) -> Codec | None:
+    """Return the codec of the message's class, or the one that all classes share; None for JSON."""
     registration = handlers.find(message)
-    if registration is None and is_typed and has_protobuf_class(handlers):
-        return None
+    if registration is None and (own_class := _generated_class(handlers, message)):
+        return codec_of(own_class)
     candidates = handlers.registrations if registration is None else [registration]
     codecs = [candidate.codec for candidate in candidates if candidate.into is not None]
     codec = codecs[0] if codecs and codecs.count(codecs[0]) == len(codecs) else None
     return None if codec is None or codec.is_json else codec
 
 
-def has_protobuf_class(handlers: Handlers) -> bool:
-    """Return whether a handler takes a generated Protobuf class."""
+def lacks_protobuf_class(handlers: Handlers, message: Message) -> bool:
+    """Return whether only another type's class can parse it, which may mix up the fields."""
+    if handlers.find(message) is not None or not _has_protobuf_class(handlers):
+        return False
+    return _generated_class(handlers, message) is None
+
+
+def _generated_class(handlers: Handlers, message: Message) -> type | None:
+    """Return the imported Protobuf class that the type names, although it has no handler."""
+    has_schema_id = message.payload.startswith(b"\0")
+    if has_schema_id or not _has_protobuf_class(handlers):
+        return None
+    from postroom.codecs.protobuf import loaded_class  # noqa: PLC0415 - rarely needed
+
+    return loaded_class(message.type)
+
+
+def _has_protobuf_class(handlers: Handlers) -> bool:
     return any(is_protobuf(entry.into) for entry in handlers.registrations if entry.into)
 
 

@@ -2,6 +2,7 @@
 
 from dataclasses import replace
 
+from postroom.broker import Source
 from postroom.codecs import JSON
 from postroom.codecs.envelope import unlabelled_event
 from postroom.codecs.foreign import sender_id
@@ -28,3 +29,11 @@ def event_to_handle(options: ConsumerOptions, message: Message) -> Message | Non
     if event and event.type == _DAPR_DEFAULT_TYPE and not options.handlers.find(event):
         return replace(event, type=message.type)
     return event
+
+
+def was_put_wrapped(options: ConsumerOptions, message: Message) -> bool:
+    """Return whether it stays wrapped only because its producer has moved to Postroom."""
+    if options.ids is not own or options.type_from or b'"specversion"' not in message.payload:
+        return False
+    is_put = "postroom-seq" in message.headers and options.source != Source()
+    return is_put and unlabelled_event(message.with_headers({})) is not None

@@ -17,9 +17,9 @@ from postroom.consumer.attempts.rule_counts import RuleCounts
 from postroom.consumer.attempts.skips import Skips
 from postroom.consumer.failures import reason_of
 from postroom.consumer.options import ConsumerOptions
-from postroom.consumer.receiving.codec_choice import body_codec, has_protobuf_class
+from postroom.consumer.receiving.codec_choice import body_codec, lacks_protobuf_class
 from postroom.consumer.receiving.copied_headers import CopiedHeaders
-from postroom.consumer.receiving.envelopes import event_to_handle
+from postroom.consumer.receiving.envelopes import event_to_handle, was_put_wrapped
 from postroom.consumer.receiving.identity import (
     UNIDENTIFIED,
     IdentifiedDelivery,
@@ -212,9 +212,19 @@ class Identifier:
             return replace(identified.message, id=message.id)
         return identified.message
 
-    def _by_rules(self, delivery: Delivery) -> IdentifiedDelivery:
+    def _unwrapped(self, delivery: Delivery) -> Delivery:
         if event := event_to_handle(self._options, delivery.message):
-            delivery = IdentifiedDelivery(delivery, event)
+            return IdentifiedDelivery(delivery, event)
+        if was_put_wrapped(self._options, delivery.message):
+            self._rules.warn(
+                f"{delivery.message.type} is a CloudEvent's envelope that Postroom has sent, so "
+                "its handler gets the envelope, and its id is not the event's",
+                'if it needs the data, see "Moving its producer" on the page CloudEvents',
+            )
+        return delivery
+
+    def _by_rules(self, delivery: Delivery) -> IdentifiedDelivery:
+        delivery = self._unwrapped(delivery)
         message = delivery.message
         has_own_id = bool(message.id)
         if SERVICE_ID in message.headers:
@@ -258,7 +268,7 @@ class Identifier:
         is_unreadable = isinstance(error.__cause__, Undecodable) and not error.lacks_type
         if not is_unreadable or self._rules.is_ignored(message):
             return False
-        return self._handlers.find(message) is None and has_protobuf_class(self._handlers)
+        return lacks_protobuf_class(self._handlers, message)
 
     def _report_if_ignored(self, error: UnidentifiedError, message: Message) -> None:
         """An entry of `errors` that is meant for the handlers also drops what a rule fails on."""
@@ -333,7 +343,8 @@ class Identifier:
         """`name` is the message's type; None until that is known."""
         if self._handlers.codecs and not body.is_parsed:
             typed = message if name is None else with_identity(message, name, None, None)
-            body.codec = body_codec(self._handlers, typed, is_typed=name is not None)
+            body.codec = body_codec(self._handlers, typed)
+            body.is_guess = name is not None and lacks_protobuf_class(self._handlers, typed)
 
     def _id_of(self, delivery: Delivery, body: Body) -> str:
         if self._requeued is not None and delivery.redelivered:

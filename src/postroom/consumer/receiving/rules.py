@@ -77,6 +77,9 @@ class Rules:
         """Return the id. Raises UnidentifiedError."""
         rule = self._options.ids
         message = delivery.message
+        if body.is_guess:
+            # A wrong id would drop other messages. A wrong key is corrected with the handler.
+            body = Body(message, self._max_bytes)
         message_id = _read("ids", rule, delivery, body)
         if not message_id and message.id and isinstance(rule, FieldRule):
             return message.id
@@ -88,9 +91,10 @@ class Rules:
         if (why := flaw(message)) is not None:
             raise _error(f"it has no id that could be read: {why}")
         if rule is own and _COPIED_ID in message.headers:
+            options = "`ids`" if self._has_source else "`source` and `ids`"
             raise _error(
                 "it has no id of its own: another program has copied Postroom's headers to this "
-                "body; give the consumer a `Source`, and `ids` to take the id from elsewhere"
+                f"body; set {options} on the consumer to take the id from elsewhere"
             )
         tried = "" if rule in (own, native, every_delivery) else f" by {rule_title(rule)}"
         raise _error(
@@ -128,8 +132,8 @@ class Rules:
             self.warn(
                 f"a message on the topic {message.topic} has the type {message.type}, so the "
                 "handler of that type gets it, and not the topic's",
-                "if another service forwards it with its headers, set `type_from=ids.topic()`, "
-                "and add the topic to `ids` with `ids.joined`",
+                "for the topic's handler, set `type_from=ids.topic()`; if another service "
+                "forwards it with its headers, also add the topic to `ids` with `ids.joined`",
             )
         return message.type
 
