@@ -91,6 +91,20 @@ def test_each_way_to_put_names_its_line(app, engine, expect, kind):
         lines.append(here(app.put(session.connection(), PLACED)))
 
 
+def test_an_earlier_exception_or_a_clean_exit_excuses_no_put(app, engine, expect):
+    with expect(app) as lines:
+        try:
+            int("declined")
+        except ValueError:
+            with Session(engine) as session:
+                session.commit()
+                lines.append(here(app.put(session, PLACED)))
+        with suppress(SystemExit), Session(engine) as session:
+            session.commit()
+            lines.append(here(app.put(session, PLACED)))
+            raise SystemExit(0)
+
+
 @pytest.mark.parametrize("flushes", [False, True])
 def test_a_put_that_is_dropped_with_other_changes_is_no_error(app, engine, caplog, flushes):
     with Harness(app), Session(engine) as session:

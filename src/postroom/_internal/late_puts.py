@@ -10,7 +10,7 @@ import gc
 import inspect
 import logging
 import sys
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Sequence
 from contextlib import suppress
 from functools import lru_cache, partial
 from itertools import dropwhile, takewhile
@@ -44,6 +44,8 @@ class _Call(NamedTuple):
     task: "ref[asyncio.Task[Any]] | None"
     savepoint: SessionTransaction | None
     capture: Capture | None
+    handled: BaseException | None
+    """The exception in whose `except` block it was called."""
 
 
 class _Watch:
@@ -70,7 +72,8 @@ class _Watch:
     def close(self) -> None:
         """Report the puts, unless an exception causes the close."""
         tasks = [call.task() for call in self.calls.values() if call.task is not None]
-        if self.calls and _is_unwinding(tasks):
+        handled = [call.handled for call in self.calls.values()]
+        if self.calls and _is_unwinding(tasks, handled):
             self.forget()
         self._report(is_collected=False)
 
@@ -171,7 +174,7 @@ def _add(target: Session | Connection, store: object, messages: Iterable[Message
     with suppress(RuntimeError):  # no event loop
         task = asyncio.current_task()
     watch.calls[line, types] = _Call(
-        put, callers, None if task is None else ref(task), savepoint, capture
+        put, callers, None if task is None else ref(task), savepoint, capture, sys.exception()
     )
     if capture is not None:
         capture.put_late(put)
@@ -203,15 +206,21 @@ def _has_raised(frame: FrameType) -> bool:
     return not dis.opname[frame.f_code.co_code[frame.f_lasti]].startswith("RETURN")
 
 
-def _is_unwinding(tasks: Iterable["asyncio.Task[Any] | None"]) -> bool:
+def _is_unwinding(
+    tasks: Iterable["asyncio.Task[Any] | None"], handled: Sequence[BaseException | None]
+) -> bool:
     """Return whether the close is due to an exception, which a greenlet or task does not see."""
-    if sys.exception() is not None:
-        return True
-    return in_greenlet() and (await_only(_has_exception()) or any(map(_awaits_exit, tasks)))
+    error = sys.exception()
+    if error is None and in_greenlet():
+        error = await_only(_current_exception())
+    if error is None:
+        return in_greenlet() and any(map(_awaits_exit, tasks))
+    is_clean_exit = isinstance(error, SystemExit) and not error.code
+    return not is_clean_exit and all(error is not earlier for earlier in handled)
 
 
-async def _has_exception() -> bool:
-    return sys.exception() is not None
+async def _current_exception() -> BaseException | None:
+    return sys.exception()
 
 
 def _awaits_exit(task: "asyncio.Task[Any] | None") -> bool:
