@@ -279,6 +279,29 @@ async def test_a_bound_outbox_collects_what_is_recorded_after_the_last_commit(lo
     assert (local.errors(), local.sent()) == ([], 2)
 
 
+async def test_a_service_neither_undoes_nor_meets_the_transaction_of_a_middleware(shop):
+    def service(session, order, _context):
+        with session.begin():
+            session.add(Effect(number=order.number))
+        session.rollback()
+
+    def rolling_back(session, order, context):
+        session.rollback()
+        service(session, order, context)
+
+    def audit(context):
+        session = getattr(context.connection, "sync_session", context.connection)
+        session.add(Effect(number=100 + len(shop.numbers())))
+        yield
+
+    for number, function in enumerate((service, rolling_back), start=1):
+        consumer = shop.calling(function)
+        consumer.middleware(audit)
+        await deliver(consumer, OrderPlaced("ann", number))
+
+    assert (shop.errors(), shop.numbers()) == ([], [1, 2, 100, 102])
+
+
 async def test_a_bound_outbox_takes_a_put_before_a_statement_and_after_a_commit(local):
     outbox = SessionOutbox(local.store)
     outbox.bind(local.sessions)

@@ -51,6 +51,22 @@ async def savepoint_commits(connection: object, *, awaited: bool) -> AsyncIterat
             raise
 
 
+def keep_work_so_far(connection: object) -> None:
+    """Release the savepoint of a middleware's statements, so that no rollback undoes them.
+
+    It may have set a tenant, and a rollback would restore that of the batch's previous message.
+    """
+    session: Session = sync_target(connection)
+    is_implicit = session._trans_context_manager is None and not session.in_nested_transaction()
+    if session.in_transaction() and is_implicit:
+        session.commit()
+
+
+async def keep_work_so_far_async(connection: object) -> None:
+    """The same for an async session."""
+    await greenlet_spawn(keep_work_so_far, connection)
+
+
 async def _call(function: Callable[[], None]) -> None:
     function()
 

@@ -36,8 +36,11 @@ def as_middleware(function: Callable[..., Any]) -> Middleware:
 class MiddlewareStack:
     """The middleware of one running consumer, outermost first."""
 
-    def __init__(self, consumer: str, handlers: Handlers) -> None:
+    def __init__(
+        self, consumer: str, handlers: Handlers, *, savepoint_commits: bool = False
+    ) -> None:
         """Raise SettingsError for async middleware around sync handlers."""
+        self._savepoint_commits = savepoint_commits
         self._functions = (*handlers.app_middleware, *handlers.middleware)
         self._is_async = any(map(is_async, handlers.transactional()))
         for function in () if all(map(is_async, handlers)) else self._functions:
@@ -59,6 +62,10 @@ class MiddlewareStack:
             for block in self._blocks(handler, context):
                 stack.enter_context(block)
                 stack.push(record)
+            if self._savepoint_commits and (connection := _connection_of(context)) is not None:
+                from postroom.connections import sqlalchemy_savepoints  # noqa: PLC0415
+
+                sqlalchemy_savepoints.keep_work_so_far(connection)
             require_run(handler(event, context))
 
     async def _call_async(self, handler: Handler, event: object, context: object) -> None:
@@ -70,6 +77,10 @@ class MiddlewareStack:
                     else:
                         stack.enter_context(block)
                     stack.push(record)
+                if self._savepoint_commits and (connection := _connection_of(context)) is not None:
+                    from postroom.connections import sqlalchemy_savepoints  # noqa: PLC0415
+
+                    await sqlalchemy_savepoints.keep_work_so_far_async(connection)
                 require_run(await handler(event, context))
 
     def _blocks(self, handler: Handler, context: object) -> Iterator[Any]:
@@ -83,6 +94,11 @@ class MiddlewareStack:
                 kind = type(block).__name__
                 raise TypeError(f"middleware {function_name(function)} returned a {kind}: {_FORM}")
             yield block
+
+
+def _connection_of(context: object) -> object:
+    """Return None for a handler without a transaction."""
+    return getattr(context[0] if isinstance(context, list) else context, "connection", None)
 
 
 @contextmanager
