@@ -235,6 +235,18 @@ def test_a_protobuf_type_without_a_handler_keeps_its_key(shop):
     assert (identified.message.key, identified.has_placeholder_id) == ("o-1", True)
 
 
+def test_a_key_from_another_types_class_is_corrected_with_the_handler(shop):
+    rules = {"source": RULES["source"], "key_from": ids.body("order_id")}
+    shop.deploy(**rules).on(Placed)
+    waiting = Identifier(shop.consumer).of_sample(Sample(message=refund("e-1"))).message
+    assert Identifier(shop.consumer).of_stored(waiting) is waiting
+
+    shop.deploy(**rules).on("refunded", into=Refunded)
+    identified = Identifier(shop.consumer).of_stored(waiting)
+
+    assert (identified.id, identified.key) == (waiting.id, "o-1")
+
+
 def test_a_protobuf_type_that_names_an_imported_class_is_read_with_it(shop):
     shop.deploy(key_from=ids.body("order_id"), **RULES).on(Placed)
     sent = replace(refund("e-1"), type="matching.Refunded", key=None)

@@ -42,7 +42,8 @@ if __name__ == "__main__":
 @pytest.fixture(autouse=True)
 def programs(tmp_path, monkeypatch):
     for block in blocks("docs/guides/existing-system.md"):
-        (tmp_path / block.title).write_text(block.text)
+        if block.title:
+            (tmp_path / block.title).write_text(block.text)
     monkeypatch.chdir(tmp_path)
 
 
@@ -52,6 +53,7 @@ def test_json_and_envelopes():
     shipped = formats.OrderShipped(number=7)
 
     assert encode(paid).payload == b'{"paidAt":"2026-03-01T10:00:00"}'
+    assert decode(encode(paid), formats.OrderPaid) == paid
     assert encode(shipped).payload == b'{"pattern":"order_shipped","data":{"number":7}}'
     assert decode(encode(shipped), formats.OrderShipped) == shipped
 

@@ -135,7 +135,7 @@ class Identifier:
 
     def __call__(self, delivery: Delivery) -> Delivery:
         """Return the delivery with its identity, and with fields that fit in a row."""
-        is_record = hasattr(delivery, "as_foreign")  # an isinstance check of a protocol is slow
+        is_record = hasattr(delivery, "with_timestamp")  # isinstance of a protocol is slow
         if is_record:
             identified = self._of_record(cast("RecordDelivery", delivery))
         else:
@@ -244,7 +244,7 @@ class Identifier:
         identified = IdentifiedDelivery(delivery, message, requeued=self._requeued)
         if senders_id:
             identified.former_id = broker_id_if_repeated(delivery)
-        if errors and self._waits_for_class(message, errors[0]):
+        if self._waits_for_class(message, body, errors):
             identified.has_placeholder_id = message_id is None
             headers = {**message.headers, UNIDENTIFIED: identified.original_fields()}
             identified.message = message.with_headers(headers)
@@ -263,10 +263,15 @@ class Identifier:
             self._ignored_so_far = None
         return identified
 
-    def _waits_for_class(self, message: Message, error: UnidentifiedError) -> bool:
-        """Return whether the body can be read only once its type has a handler."""
-        is_unreadable = isinstance(error.__cause__, Undecodable) and not error.lacks_type
-        if not is_unreadable or self._rules.is_ignored(message):
+    def _waits_for_class(
+        self, message: Message, body: Body, errors: list[UnidentifiedError]
+    ) -> bool:
+        """Return whether the rules must read the body again once its type has a handler."""
+        if errors:
+            needs_class = isinstance(errors[0].__cause__, Undecodable) and not errors[0].lacks_type
+        else:
+            needs_class = body.is_guess and body.is_parsed
+        if not needs_class or self._rules.is_ignored(message):
             return False
         return lacks_protobuf_class(self._handlers, message)
 
@@ -446,7 +451,7 @@ class Identifier:
         message_id = None
         if has_fields and original.has_placeholder_id and self._requeued is None:
             message_id = _try_rule(errors, self._rules.id_of, delivery, body)
-        if errors and self._waits_for_class(message, errors[0]):
+        if self._waits_for_class(message, body, errors):
             return stored
         if errors:
             error = self._explained(errors[0], message)
