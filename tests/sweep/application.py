@@ -246,13 +246,17 @@ class _Handler:
         self._plan = plan
 
     async def handle_batch(self, orders, batch):
+        call_began = self._world.clock.elapsed()
         for order, context in zip(orders, batch.each, strict=True):
-            await self.handle(order, context)
+            await self._run(order, context, call_began)
 
     async def handle(self, order, context):
+        await self._run(order, context, None)
+
+    async def _run(self, order, context, call_began):
         world = self._world
         tenant = world.tenants[context.tenant]
-        run = Run(context.consumer, order.label, process.get(), world.clock.elapsed())
+        run = Run(context.consumer, order.label, process.get(), world.clock.elapsed(), call_began)
         order.label = "changed by an earlier run"
         run.attempt = context.attempt
         run.is_call = not self._plan.handler["transaction"]

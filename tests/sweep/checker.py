@@ -509,7 +509,8 @@ class _ConsumerRules:
             is_late = outcome != "cancelled" and _is_disturbed(journal, at - LEASE, at + 1, _STALLS)
             known_at = at if outcome == "cancelled" else at + _CANCELLED_WITHIN
             for run in () if is_late else self._runs:
-                if run.label == label and known_at < run.began < replayed_at:
+                began = run.began if run.call_began is None else run.call_began
+                if run.label == label and known_at < began < replayed_at:
                     yield f"started although cancelled: {label} in {name}"
 
     def waits_for_long_calls(self):

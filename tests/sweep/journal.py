@@ -65,6 +65,8 @@ class Run:
     label: str
     process: str
     began: float
+    call_began: float | None = None
+    """When the `on_batch` handler that has reached it was called."""
     continues_batch: bool = False
     follow_up_id: str | None = None
     ended: float = math.inf
