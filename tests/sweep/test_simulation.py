@@ -120,6 +120,11 @@ def test_each_tick_takes_effect_once_through_kills_and_daylight_saving():
 
 
 @pytest.mark.soak
+def test_a_pause_that_has_ended_does_not_end_the_next_subscription():
+    assert run("simulate", "--seed=60763", "--count=1").startswith("1 histories, 0 failed")
+
+
+@pytest.mark.soak
 def test_a_seed_repeats_whatever_ran_before_it():
     alone = run("simulate", "--seed=4", "--trace").splitlines()[:-1]
     after_others = run("simulate", "--count=4", "--trace").splitlines()[:-1]

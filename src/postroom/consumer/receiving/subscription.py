@@ -259,6 +259,8 @@ class Subscription:
     async def _hold(self, worker: _Worker, stop: asyncio.Event) -> None:
         """Wait for the end of one pause, or end the subscription to hand its messages over."""
         state = self._state
+        if state.outage is None and not self._operator_pause.current:
+            return  # the pause has ended before this subscription noticed it
         paused_at = asyncio.get_running_loop().time()
 
         def held() -> Sequence[Delivery]:
