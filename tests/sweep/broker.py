@@ -163,6 +163,7 @@ class SimulatedBroker(FaultyBroker):
         super().__init__(world.clock, world.injector, groups, holds_keys=world.plan.holds_keys)
         self._world = world
         self._returns = Counter()
+        self._returned_at = {}
         """By pending message. As in the real drivers, a release or a retry does not count."""
 
     @property
@@ -201,8 +202,11 @@ class SimulatedBroker(FaultyBroker):
             self._returns[pending] += 1
             count = self._returns[pending]
             tenant, put = self._put_of(pending.message)
-            if is_running and not subscription.is_faulted:
-                now = self._clock.elapsed()
+            now = self._clock.elapsed()
+            # A process cannot know of a message that a peer has returned a moment ago.
+            is_in_transit = now - self._returned_at.get(pending, -1) < 0.01
+            self._returned_at[pending] = now
+            if is_running and not (subscription.is_faulted or is_in_transit):
                 tenant.journal.returns.append(Return(consumer, put.label, count, now))
             if count >= limit:
                 del subscription._in_flight[delivery]

@@ -168,6 +168,8 @@ class TaskRecorder:
         store, journal = self._tenant.store, self._journal
         for record in await store.schedules():
             journal.schedule_began = _seconds(record.created_at)
+            if _seconds(record.covered_until) < max(self._plan.ticks, default=0):
+                await asyncio.sleep(2)  # it has waited for an unfinished tick, and advances late
         journal.skips = []
         journal.task_pauses = []
         for entry in reversed(await store.audit(limit=10_000)):
