@@ -1,5 +1,6 @@
 """Erase a key from a producer's and a consumer's database, and search their dumps for it."""
 
+import asyncio
 import json
 import sqlite3
 import subprocess
@@ -13,6 +14,8 @@ import pytest
 
 from postroom import Consumer, Message, Postroom, Settings
 from postroom.abilities.erasing import Subject
+from postroom.brokers.sqlite import broker as sqlite_broker
+from postroom.brokers.sqlite import erasing
 from postroom.connections import run, sqlite3_transactions
 from postroom.drivers import open_store
 from postroom.errors import DeliveryLost, InvalidOperation, StoreError, StoreUnavailable
@@ -352,6 +355,44 @@ async def test_no_trace_is_left_in_the_embedded_broker(embedded, tmp_path):
     (letter,) = await embedded.broker.dead_letters()
     assert letter.reason == "clashes with [erased]"
     assert [record.count for record in await embedded.outbox.store.audit(limit=9)] == [1, 4]
+
+
+@pytest.fixture
+async def broker_reader(embedded, tmp_path):
+    """Another connection, whose read transaction began before the erasure."""
+    await publish(embedded, message("queued"))
+    with closing(sqlite3.connect(tmp_path / "broker.db", isolation_level=None)) as reader:
+        reader.execute("BEGIN")
+        reader.execute("SELECT count(*) FROM message").fetchall()
+        yield reader
+
+
+async def test_erase_waits_for_a_brief_reader_of_the_embedded_broker(
+    embedded, broker_reader, tmp_path, monkeypatch
+):
+    loop, empty_log = asyncio.get_running_loop(), erasing.empty_log
+
+    def checkpoint_and_end_the_read(connection):
+        is_empty = empty_log(connection)
+        loop.call_soon_threadsafe(broker_reader.rollback)
+        return is_empty
+
+    monkeypatch.setattr(erasing, "empty_log", checkpoint_and_end_the_read)
+
+    result = await embedded.erase(unsent="discard").apply(actor="ops")
+
+    assert [path for path in tmp_path.iterdir() if MARKER.encode() in path.read_bytes()] == []
+    assert (result.count, result.complete) == (1, True)
+
+
+@pytest.mark.usefixtures("broker_reader")
+async def test_erase_ends_although_a_reader_of_the_embedded_broker_stays(embedded, monkeypatch):
+    monkeypatch.setattr(sqlite_broker, "_CHECKPOINT_TIMEOUT", 0.05)
+
+    result = await embedded.erase(unsent="discard").apply(actor="ops")
+
+    assert (result.count, result.complete) == (1, True)
+    assert (await embedded.erase(unsent="discard").preview()).count == 0
 
 
 async def test_a_broker_change_that_cannot_be_audited_is_a_warning(embedded, monkeypatch):

@@ -37,6 +37,8 @@ _ABANDONED: list[Worker] = []
 _HEARTBEATS_PER_LEASE = 4
 _SHORTEST_LEASE = timedelta(milliseconds=100)
 _PRUNE_EVERY = 60.0
+_CHECKPOINT_TIMEOUT = 2.0
+_CHECKPOINT_PAUSE = 0.01
 _LARGEST_LIMIT = 500_000_000  # SQLite's own row limit is just under 1 GB
 
 
@@ -230,15 +232,22 @@ class EmbeddedBroker:
 
     async def _erase_copies(self, copies: Sequence[BrokerCopy]) -> int:
         count = await self._change(partial(erasing.delete, chosen=copies))
-        await self._read(erasing.empty_log)
+        await self._empty_log()
         return count
 
     async def _erase_mentions(self, subject: Subject, *, dry_run: bool) -> int:
         mentions = await self._read(partial(erasing.mentions, subject=subject))
         if mentions and not dry_run:
             await self._change(partial(erasing.redact, subject=subject, chosen=mentions))
-            await self._read(erasing.empty_log)
+            await self._empty_log()
         return len(mentions)
+
+    async def _empty_log(self) -> None:
+        """Wait for brief readers, such as the watchers; a longer one keeps the old pages."""
+        # SQLite's busy handler would block this broker's thread, and all writers, while it waits.
+        deadline = time.monotonic() + _CHECKPOINT_TIMEOUT
+        while not await self._read(erasing.empty_log) and time.monotonic() < deadline:  # noqa: ASYNC110
+            await asyncio.sleep(_CHECKPOINT_PAUSE)
 
     async def _publish(self, messages: Sequence[Message], seconds: float) -> BrokerError | None:
         work = partial(publisher.publish, messages=messages, now=self._now())

@@ -89,6 +89,7 @@ def redact(connection: Connection, subject: Subject, chosen: Sequence[Mention]) 
         )
 
 
-def empty_log(connection: Connection) -> None:
-    """Drop the old pages in the WAL file, unless another connection is using it."""
-    connection.execute("PRAGMA wal_checkpoint(TRUNCATE)").fetchall()
+def empty_log(connection: Connection) -> bool:
+    """Drop the old pages in the WAL file; return False if another connection is using it."""
+    ((is_busy, _, _),) = connection.execute("PRAGMA wal_checkpoint(TRUNCATE)").fetchall()
+    return not is_busy
