@@ -6,6 +6,7 @@ import logging
 from collections import Counter
 from dataclasses import replace
 from datetime import UTC, datetime, timedelta
+from functools import partial
 from types import SimpleNamespace
 
 import kombu
@@ -262,9 +263,13 @@ async def test_one_of_two_workers_ignores_all_that_it_gets(simple, ignored, note
     ] * notes
 
 
+def rule_warnings(rehearsal):
+    return [notice.message for notice in rehearsal.warnings if notice.code == "skip_advice"]
+
+
 @pytest.mark.soak_except("ids", "key_from")
 @pytest.mark.parametrize("option", ["ids", "type_from", "key_from", "version_from"])
-async def test_a_rule_that_never_finds_its_field_gets_a_note_and_fails_rehearse(simple, option):
+async def test_a_rule_that_never_finds_its_field_gets_a_note_and_shows_in_rehearse(simple, option):
     right = ids.body("kind" if option == "type_from" else "number")
     sent = [order(body={"kind": "created", "number": number}) for number in (1, 2)]
     wrong = consumer_of(simple, **{option: ids.body("numbr")})
@@ -274,20 +279,34 @@ async def test_a_rule_that_never_finds_its_field_gets_a_note_and_fails_rehearse(
     with sqlite3_transactions(simple.path)() as connection:
         SyncOutbox(simple.store).put(connection, order(), *sent)
 
-    failed = await operations.rehearse(consumers=[wrong])
-    passed = await operations.rehearse(consumers=[consumer_of(simple, **{option: right})])
+    misspelled = await operations.rehearse(consumers=[wrong])
+    correct = await operations.rehearse(consumers=[consumer_of(simple, **{option: right})])
 
     problem = f"ids.body('numbr') of `{option}` has found nothing in"
     assert [f"{problem} 2 messages" in note for note in notes] == [True]
     assert any(problem in warning for warning in warnings(simple))
-    assert (failed.failures, passed.failures) == (3, 0)
-    assert problem in failed.types[0].error
+    assert (correct.failures, rule_warnings(correct)) == (0, [])
+    if option == "ids":
+        assert (misspelled.failures, rule_warnings(misspelled)) == (3, [])
+        assert problem in misspelled.types[0].error
+    else:
+        (warning,) = rule_warnings(misspelled)
+        assert misspelled.failures == 0
+        assert problem in warning
+        assert f"correct the field's name in `{option}`" in warning
 
 
 @pytest.mark.parametrize("server", needed(rabbitmq_servers(), "RabbitMQ")[:1])
-@pytest.mark.parametrize(("field", "failures"), [("eventID", 2), ("eventId", 0)])
-async def test_a_misspelled_id_fails_the_rehearsal_of_a_queue(simple, server, field, failures):
-    consumer = consumer_of(simple, source=Source(queue="orders"), ids=ids.body(field))
+async def test_only_a_misspelled_id_fails_the_rehearsal_of_a_queue(simple, server):
+    cases = {
+        "correct": {"ids": ids.body("eventId")},
+        "misspelled": {"ids": ids.body("eventID")},
+        "declared fallback": {"ids": lambda each: ids.body("other")(each) or ids.own(each)},
+        "CAP beside others": {"ids": ids.header("cap-msg-id")},
+        "misspelled CAP": {"ids": ids.header("cap-message-id")},
+        "other rules": dict.fromkeys(["type_from", "key_from", "version_from"], ids.body("other")),
+    }
+    results = {}
     with sandbox(server.url) as vhost:
         url = vhost.url.partition("?")[0]
         with kombu.Connection(url, transport_options={"confirm_publish": True}) as connection:
@@ -296,9 +315,23 @@ async def test_a_misspelled_id_fails_the_rehearsal_of_a_queue(simple, server, fi
                 connection.Producer().publish(body, "orders", type="paid", message_id=f"{number}")
 
         async with Postroom(Settings(broker=url), store=simple.store) as app:
-            rehearsal = await Operations(app).rehearse(consumers=[consumer], confirm=bool)
+            rehearse = partial(Operations(app).rehearse, confirm=bool)
+            for name, rules in cases.items():
+                consumer = consumer_of(simple, source=Source(queue="orders"), **rules)
+                rehearsal = await rehearse(consumers=[consumer])
+                assert len(rehearsal.messages) == 2
+                results[name] = rehearsal.failures, len(rule_warnings(rehearsal))
+            left_out = await rehearse(consumers=[consumer], ignore=["paid"])
 
-    assert (len(rehearsal.messages), rehearsal.failures) == (2, failures)
+    assert results == {
+        "correct": (0, 0),
+        "misspelled": (2, 0),
+        "declared fallback": (0, 0),
+        "CAP beside others": (0, 1),
+        "misspelled CAP": (2, 0),
+        "other rules": (0, 3),
+    }
+    assert rule_warnings(left_out) == []
 
 
 async def test_a_rule_that_finds_its_field_in_some_messages_gets_no_note(simple):

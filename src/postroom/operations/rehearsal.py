@@ -8,6 +8,7 @@ from typing import Literal
 
 from postroom._internal.patterns import check_globs, matches_glob
 from postroom._internal.skip_advice import rule_advice
+from postroom.abilities.workers import RuleStats
 from postroom.broker import Keeper, Sample, Sampler, Source
 from postroom.consumer import Consumer
 from postroom.consumer.failures import hide_if_sensitive, reason_of
@@ -31,6 +32,8 @@ Verdict = Literal[
     "ok", "undecodable", "no_handler", "unidentified", "id_conflict", "duplicate", "ignored"
 ]
 _PASSING = frozenset({"ok", "duplicate", "ignored"})
+_CAP_ID_RULE = "ids.header('cap-msg-id')"
+"""CAP sets this header on every message, so a sample without it is from other senders."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -159,10 +162,18 @@ class Rehearser:
     def _report_useless_rules(self) -> None:
         """Judge the rules by the outbox's messages, where no broker's sample can show them."""
         for consumer in filter(self._has_only_outbox_sample, self._receivers):
-            error = _useless_rule(self._identifiers[consumer])
+            identifier = self._identifiers[consumer]
+            if any(row.consumer == consumer.name for row in self._types.values()):
+                self._warn_of_useless_rules(consumer, identifier)
+            error = _id_rule_error(identifier)
             for key, row in self._types.items():
                 if error and (row.consumer, row.result) == (consumer.name, "ok"):
                     self._types[key] = replace(row, result="unidentified", error=error)
+
+    def _warn_of_useless_rules(self, consumer: Consumer, identifier: Identifier) -> None:
+        for stats in _useless_rules(identifier):
+            if not _fails_rehearsal(stats):
+                self._sources.warn("skip_advice", f"{consumer.name}: {_advice_on(stats)}")
 
     def _has_only_outbox_sample(self, consumer: Consumer) -> bool:
         if consumer.broker is None or not self._identifiers[consumer].has_rules:
@@ -243,14 +254,16 @@ class Rehearser:
 
         identifier = Identifier(consumer, warn)
         deliveries = [await identifier.run(partial(identifier.of_sample, each)) for each in samples]
-        useless_rule = _useless_rule(identifier)
+        if not all(self._is_left_out(delivery.message) for delivery in deliveries):
+            self._warn_of_useless_rules(consumer, identifier)
+        id_rule_error = _id_rule_error(identifier)
         for sample, delivery in zip(samples, deliveries, strict=True):
             message = delivery.message
             if self._is_left_out(message):
                 continue
             result, error = await self._judge(consumer, message, identity_error(delivery))
-            if useless_rule and message.payload and result in {"ok", "duplicate"}:
-                result, error = "unidentified", useless_rule
+            if id_rule_error and message.payload and result in {"ok", "duplicate"}:
+                result, error = "unidentified", id_rule_error
             # The rules `topic` and `destination` have replaced the type of `message`.
             rule = _rule_of(consumer, message if consumer.type_from else sample.message)
             self._count(consumer, message, "sampled", result, error, rule=rule)
@@ -399,13 +412,28 @@ class Rehearser:
         return "ok", None
 
 
-def _useless_rule(identifier: Identifier) -> str | None:
-    """Return the error of the first rule that has found nothing in the whole sample."""
-    for stats in identifier.counts.stats():
-        if stats.missed and not stats.has_found:
-            advice = rule_advice(stats.option, stats.rule, stats.missed)
-            return f"{advice.problem}; {advice.fix}"
-    return None
+def _useless_rules(identifier: Identifier) -> list[RuleStats]:
+    """Return the rules that have found nothing in the whole sample."""
+    return [stats for stats in identifier.counts.stats() if stats.missed and not stats.has_found]
+
+
+def _fails_rehearsal(useless: RuleStats) -> bool:
+    """Return whether the fallback may miss duplicates; other fields are optional."""
+    return useless.option == "ids" and useless.rule.lower() != _CAP_ID_RULE
+
+
+def _id_rule_error(identifier: Identifier) -> str | None:
+    return next(map(_advice_on, filter(_fails_rehearsal, _useless_rules(identifier))), None)
+
+
+def _advice_on(useless: RuleStats) -> str:
+    if useless.option == "ids" and not _fails_rehearsal(useless):
+        return (
+            f"the rule {useless.rule} of `ids` has found nothing, so the messages' own ids are "
+            "used; if CAP is not among the senders, correct or remove the rule"
+        )
+    advice = rule_advice(useless.option, useless.rule, useless.missed)
+    return f"{advice.problem}; {advice.fix}"
 
 
 def _rule_of(consumer: Consumer | None, message: Message) -> MatchRule | None:
