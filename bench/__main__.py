@@ -15,6 +15,7 @@ from bench import advice, consume, embedded, end_to_end, memory, put, relay, rep
 from bench.growth import suite as growth
 from bench.report import Result
 from bench.service import RunFailed
+from bench.steady import suite as steady
 from bench.testbed import Bench
 from postroom.lab.servers.postgresql import ServerMissing
 
@@ -29,6 +30,7 @@ class Suite(NamedTuple):
 SUITES = {
     "consume": Suite(consume.measure, 1),
     "end-to-end": Suite(end_to_end.measure, 1),
+    "steady": Suite(steady.measure, 1),
     "memory": Suite(partial(memory.measure, batch=100), 1),
     "memory-unbatched": Suite(partial(memory.measure, batch=1), 1),
     "advice": Suite(advice.measure, 1),
@@ -39,7 +41,7 @@ SUITES = {
     "embedded": Suite(embedded.measure, 3),
     "growth": Suite(growth.measure, 1),
 }
-_DEFAULT = ("consume", "end-to-end", "memory")
+_DEFAULT = ("consume", "end-to-end", "steady", "memory")
 
 
 def main() -> None:
@@ -84,7 +86,7 @@ def _parse_arguments() -> argparse.Namespace:
     add("suites", nargs="*", metavar="SUITE", help=f"{names} (default: {' '.join(_DEFAULT)})")
     add("--rounds", type=int, metavar="N", help="how often each case runs")
     add("--only", action="append", default=[], metavar="TEXT", help="only cases with this text")
-    add("--baseline", metavar="COMMIT", help="also run that commit in consume, tasks and relay")
+    add("--baseline", metavar="COMMIT", help="also run that commit, in most suites")
     add("--record", action="store_true", help="replace the suites' files in bench/results")
     arguments = parser.parse_args()
     if unknown := set(arguments.suites) - SUITES.keys():

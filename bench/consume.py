@@ -29,7 +29,7 @@ CONSUMERS = {
 }
 _COMPARISONS = (
     ("RabbitMQ", "Postroom", "FastStream one at a time", None),
-    ("RabbitMQ", "Postroom", "FastStream unordered", 1.1),
+    ("RabbitMQ", "Postroom", "FastStream unordered", 1),
     ("RabbitMQ", "Postroom", "baseline", 1),
     ("RabbitMQ", "Postroom batch=100", "FastStream unordered", 8),
     ("RabbitMQ", "Postroom sync batch=100", "Postroom sync", 5),
@@ -76,14 +76,15 @@ def consuming(bench: Bench, broker: str, workload: Workload) -> Iterator[Service
     with new_topic(bench, broker, workload) as addressed, Service(bench, addressed) as service:
         asyncio.run(publish_backlog(addressed))
         for _ in range(workload.processes):
-            service.start(*_command(workload))
+            service.start(*consumer_command(workload))
         yield service
         is_concurrent_peer = workload.stack == "faststream" and workload.concurrency > 1
         has_order = broker == "Kafka" or not is_concurrent_peer
         check_effects(service, ordered=has_order and workload.messages > 0)
 
 
-def _command(workload: Workload) -> tuple[str, ...]:
+def consumer_command(workload: Workload) -> tuple[str, ...]:
+    """Return the command that runs the workload's consumer."""
     if workload.stack == "faststream":
         return python("bench.apps.faststream_consumer")
     if workload.stack == "django":

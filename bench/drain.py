@@ -20,10 +20,14 @@ _UNITS = {
     "rate": "/s",
     "CPU": " µs",
     "database CPU": " µs",
+    "total CPU": " µs",
+    "share of a core": "%",
+    "statements": "",
     "memory": " MB",
     "early memory": " MB",
     "memory growth": "",
     "p50": " ms",
+    "p95": " ms",
     "p99": " ms",
 }
 _OUT_OF_ORDER = """
@@ -32,17 +36,23 @@ select count(*) from (
     from effect
 ) steps where step <> {keys}
 """
+_COMMITS = "select n, extract(epoch from pg_xact_commit_timestamp(xmin))::float8 from effect"
 
 Figures = Mapping[str, float]
-"""The figures of one run, by their names in `_UNITS`. CPU times are per message."""
+"""The figures of one run, by their names in `_UNITS`. CPU times are per message.
+
+A name may end with a load, as in "p50 at 20/s".
+"""
 
 
 class Comparison(NamedTuple):
-    """The rate of one case, divided by that of another in the same round."""
+    """A figure of one case, divided by that of another in the same round."""
 
     case: str
     other: str
-    goal: float | None = None
+    at_least: float | None = None
+    at_most: float | None = None
+    figure: str = "rate"
 
 
 class Sample(NamedTuple):
@@ -87,7 +97,7 @@ def timed_drain(service: Service, progress: Callable[[], int], seconds: float = 
     backlog = service.workload.messages
     first = sample(wait_for(service, progress, backlog * _TIMED_FROM))
     last = sample(wait_for(service, progress, backlog * _TIMED_UNTIL, seconds))
-    memory = sum(peak_megabytes(process.pid) for process in _with_children(service.processes))
+    memory = sum(peak_megabytes(process.pid) for process in with_children(service.processes))
     return {**figures_between(first, last), "memory": memory}
 
 
@@ -111,6 +121,11 @@ def check_effects(service: Service, *, ordered: bool) -> None:
         raise RunFailed(f"{wrong} effects are out of order")
 
 
+def commit_times(service: Service) -> dict[int, float]:
+    """Return the time at which each effect was committed, by its number."""
+    return dict(service.database.execute(_COMMITS).fetchall())
+
+
 def race(
     bench: Bench,
     cases: Mapping[str, Callable[[], Figures]],
@@ -123,17 +138,24 @@ def race(
         for name in order:
             figures = cases[name]()
             runs[name].append(figures)
-            texts = (f"{kind} {rounded(value)}{_UNITS[kind]}" for kind, value in figures.items())
+            texts = (f"{kind} {rounded(value)}{_unit(kind)}" for kind, value in figures.items())
             log(f"round {number}: {name}: {', '.join(texts)}")
         order.reverse()  # cancels a steady change of the machine's speed
     for name, rounds in runs.items():
         for kind in rounds[0]:
-            yield Result(f"{name}: {kind}", [figures[kind] for figures in rounds], _UNITS[kind])
-    for case, other, goal in comparisons:
+            yield Result(f"{name}: {kind}", [figures[kind] for figures in rounds], _unit(kind))
+    for case, other, at_least, at_most, kind in comparisons:
         if case in runs and other in runs:
             pairs = zip(runs[case], runs[other], strict=True)
-            ratios = [figures["rate"] / others["rate"] for figures, others in pairs]
-            yield Result(f"{case} / {other.rpartition(', ')[2]}", ratios, at_least=goal)
+            ratios = [figures[kind] / others[kind] for figures, others in pairs]
+            name = f"{case} / {other.rpartition(', ')[2]}"
+            if kind != "rate":
+                name += f": {kind}"
+            yield Result(name, ratios, at_least=at_least, at_most=at_most)
+
+
+def _unit(kind: str) -> str:
+    return _UNITS[kind.partition(" at ")[0]]
 
 
 def peak_megabytes(pid: int) -> float:
@@ -142,7 +164,8 @@ def peak_megabytes(pid: int) -> float:
     return int(status.partition("VmHWM:")[2].split()[0]) * 1024 / 1e6
 
 
-def _with_children(parents: Iterable[psutil.Process]) -> Iterator[psutil.Process]:
+def with_children(parents: Iterable[psutil.Process]) -> Iterator[psutil.Process]:
+    """Yield these processes and their descendants."""
     for parent in parents:
         yield parent
         yield from parent.children(recursive=True)
@@ -150,7 +173,7 @@ def _with_children(parents: Iterable[psutil.Process]) -> Iterator[psutil.Process
 
 def _cpu_seconds(parents: Iterable[psutil.Process]) -> float:
     total = 0.0
-    for process in _with_children(parents):
+    for process in with_children(parents):
         with suppress(psutil.NoSuchProcess):
             times = process.cpu_times()
             total += times.user + times.system + times.children_user + times.children_system

@@ -13,7 +13,7 @@ from statistics import quantiles
 import uvloop
 
 from bench.consume import CONSUMERS, consuming
-from bench.drain import Comparison, Figures, race, wait_for
+from bench.drain import Comparison, Figures, commit_times, race, wait_for
 from bench.producer import Producer, producing
 from bench.report import Result
 from bench.service import Service, postroom
@@ -25,7 +25,8 @@ _MAX_BACKLOG = 200
 _WARM_UP_SECONDS = 1.5
 _PEAK_SECONDS = 4
 _HALF_SECONDS = 6
-_COMMITS = "select n, extract(epoch from pg_xact_commit_timestamp(xmin))::float8 from effect"
+_RATE_GOAL = 0.75
+_P50_GOAL = 2
 
 
 def measure(bench: Bench) -> Iterator[Result]:
@@ -35,8 +36,12 @@ def measure(bench: Bench) -> Iterator[Result]:
         for broker, peer in _PEERS.items()
         for system in ("Postroom", peer)
     }
-    pairs = [Comparison(f"{name}, Postroom", f"{name}, {peer}") for name, peer in _PEERS.items()]
-    return race(bench, cases, pairs)
+    comparisons = []
+    for broker, peer in _PEERS.items():
+        pair = (f"{broker}, Postroom", f"{broker}, {peer}")
+        comparisons.append(Comparison(*pair, at_least=_RATE_GOAL))
+        comparisons.append(Comparison(*pair, at_most=_P50_GOAL, figure="p50"))
+    return race(bench, cases, comparisons)
 
 
 def run(bench: Bench, broker: str, system: str) -> Figures:
@@ -48,8 +53,8 @@ def run(bench: Bench, broker: str, system: str) -> Figures:
         if system == "Postroom":
             shop.start(*postroom("relay", "run"))
         rate, numbers = uvloop.run(_produce(shop, billing))
-        placed_at = dict(shop.database.execute(_COMMITS).fetchall())
-        billed_at = dict(billing.database.execute(_COMMITS).fetchall())
+        placed_at = commit_times(shop)
+        billed_at = commit_times(billing)
     millis = [(billed_at[number] - placed_at[number]) * 1000 for number in numbers]
     percentiles = quantiles(millis, n=100, method="inclusive")
     return {"rate": rate, "p50": percentiles[49], "p99": percentiles[98]}

@@ -38,16 +38,16 @@ class RunFailed(Exception):
 class Service(ExitStack):
     """A new database; leaving the block kills the processes and drops it."""
 
-    def __init__(self, bench: Bench, workload: Workload) -> None:
+    def __init__(self, bench: Bench, workload: Workload, server: str = "PostgreSQL") -> None:
         """The processes read `workload` from their environment."""
         super().__init__()
         self._name = f"bench_{uuid4().hex[:12]}"
-        self._server = bench.url("PostgreSQL")
+        self._server = bench.url(server)
         url = urlsplit(self._server)._replace(path=f"/{self._name}").geturl()
         self.workload = replace(workload, database=url)
         self.directory = bench.directory / self._name
         self.processes: list[psutil.Popen] = []
-        paths = [bench.baseline, ROOT] if workload.is_baseline else [ROOT]
+        paths = [bench.baseline if workload.is_baseline else ROOT / "src", ROOT]
         self._environment = {
             name: value for name, value in os.environ.items() if not name.startswith("POSTROOM_")
         }
@@ -58,13 +58,16 @@ class Service(ExitStack):
     def __enter__(self) -> Self:
         """Create the database and its tables."""
         self.directory.mkdir()
+        self._create_database()
+        return self
+
+    def _create_database(self) -> None:
         admin = self.enter_context(psycopg.connect(self._server, autocommit=True))
         admin.execute(f"create database {self._name}")
         self.callback(admin.execute, f"drop database {self._name} with (force)")
         self.database = self.enter_context(psycopg.connect(self.workload.database, autocommit=True))
         self.database.execute(_TABLES)
         asyncio.run(self._migrate())
-        return self
 
     async def _migrate(self) -> None:
         async with connected(PostgresqlStore(self.workload.database)) as store:

@@ -35,7 +35,13 @@ _MYSQL = {
 _SERVERS: Mapping[str, Callable[[], Any]] = {
     "PostgreSQL": partial(postgresql.any_server, settings=_POSTGRESQL),
     "PostgreSQL with counters": partial(postgresql.any_server, settings=_POSTGRESQL | _COUNTERS),
+    "PostgreSQL without autovacuum": partial(
+        postgresql.any_server, settings=_POSTGRESQL | {"autovacuum": "off"}
+    ),
     "MySQL": partial(mysql.any_server, settings=_MYSQL),
+    "MySQL with counters": partial(
+        mysql.any_server, settings=_MYSQL | {"performance_schema": "ON"}
+    ),
     "RabbitMQ": rabbitmq.any_server,
     "Kafka": kafka.any_server,
     "NATS": nats.any_server,

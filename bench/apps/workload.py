@@ -7,7 +7,7 @@ from dataclasses import asdict, dataclass
 from typing import TYPE_CHECKING, Literal, Self
 
 if TYPE_CHECKING:
-    from postroom import Message
+    from postroom import Message, Route
 
 _VARIABLE = "BENCH_WORKLOAD"
 CALLS_FILE = "calls"
@@ -65,18 +65,21 @@ class Workload:
         """Return an event; the keys take turns."""
         return Order(f"k{number % self.keys}", number)
 
-    def backlog(self, size: int) -> Iterator["list[Message]"]:
-        """Yield all messages, in lists of this size."""
+    def message(self, number: int) -> "Message":
+        """Return an event as a message."""
         from postroom import Message  # noqa: PLC0415 - the peers' processes must not load it
 
+        order = self.order(number)
+        payload = json.dumps(vars(order)).encode() + b" " * self.padding
+        return Message(type=self.topic, topic=self.topic, key=order.order_id, payload=payload)
+
+    def backlog(self, size: int) -> Iterator["list[Message]"]:
+        """Yield all messages, in lists of this size."""
         for first in range(0, self.messages, size):
-            orders = map(self.order, range(first, min(first + size, self.messages)))
-            yield [
-                Message(
-                    type=self.topic,
-                    topic=self.topic,
-                    key=order.order_id,
-                    payload=json.dumps(vars(order)).encode() + b" " * self.padding,
-                )
-                for order in orders
-            ]
+            yield [self.message(number) for number in range(first, self.messages)[:size]]
+
+    def routes(self) -> "list[Route]":
+        """Return a route to the topic; on RabbitMQ, straight to the queue of that name."""
+        from postroom import Route  # noqa: PLC0415 - the peers' processes must not load it
+
+        return [Route(queue=self.topic) if self.broker.startswith("amqp") else Route()]

@@ -1,0 +1,1 @@
+"""What a message costs, and how long it takes, at the loads that most services have."""
