@@ -34,6 +34,15 @@ class CallGroups(Protocol):
 
 
 @runtime_checkable
+class MarksOnServer(Protocol):
+    """Optional: without it, the check for a failover is a statement of its own."""
+
+    def mark_on_server(self, mark: Statement, server: str) -> Statement | None:
+        """Return a form of `mark` that inserts nothing on other servers; None if there is none."""
+        ...
+
+
+@runtime_checkable
 class VersionAges(Protocol):
     """Optional: the ages of key versions, except gapless ones, for pruning without inbox rows."""
 

@@ -8,12 +8,13 @@ import asyncio
 from collections.abc import Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field
+from functools import partial
 from typing import NamedTuple, overload
 
 from postroom._internal.cache import BoundedCache
 from postroom._internal.observers import Observers
 from postroom._internal.tasks import timeout_after, to_its_end
-from postroom.connections.commit_guard import ENDED, CommitGuard, check_and_guard
+from postroom.connections.commit_guard import ENDED, CommitGuard, check_and_guard, mark_and_guard
 from postroom.connections.transaction import JoinedTransaction
 from postroom.consumer.attempts.stopped_messages import StoppedMessages
 from postroom.consumer.failures import LeaseLostError, hide_if_sensitive, reason_of, warning
@@ -150,7 +151,7 @@ class Deduplicator:
             await joined.require(driver_of(self._options.store))
             guard = None  # its dead letter makes it a duplicate
         elif not handlers.skips_inbox or handlers.uses_inbox(message):
-            guard = await self._inbox.mark(joined, message.id, key=key)
+            guard = await self._insert_mark(joined, message.id, key)
         else:
             guard = await self._unless_blocked(joined, key)
         if guard is None:
@@ -159,6 +160,16 @@ class Deduplicator:
         if message.version is not None and not await self._versions.check(joined, message):
             return Result.STALE
         return guard
+
+    async def _insert_mark(
+        self, joined: JoinedTransaction, message_id: str, key: str | None
+    ) -> CommitGuard | None:
+        """Insert the inbox row; None if it exists, or if a stored message blocks the key."""
+        store = self._options.store
+        await joined.require(driver_of(store))
+        build = partial(self._inbox._mark_statement, message_id)  # noqa: SLF001 - not for users
+        insert = partial(mark_and_guard, joined, repeat_insert=build, store=store)
+        return await self._database.fence.mark(joined, build(key), insert)
 
     async def _insert_rows(
         self, joined: JoinedTransaction, messages: list[Message], is_head: bool

@@ -7,9 +7,10 @@ a server that has lost the previous one.
 import asyncio
 import math
 import time
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
 
 from postroom._internal.observers import Observers
+from postroom._internal.store_extensions import MarksOnServer
 from postroom.abilities.failover import (
     PAUSE_ACTOR,
     PAUSE_REASON,
@@ -17,6 +18,7 @@ from postroom.abilities.failover import (
     HandledOn,
     OtherServerError,
 )
+from postroom.connections.commit_guard import CommitGuard
 from postroom.connections.interrupts import connection_ids
 from postroom.connections.transaction import JoinedTransaction
 from postroom.consumer.options import ConsumerOptions
@@ -30,6 +32,7 @@ from postroom.errors import StoreError, StoreUnavailable
 from postroom.message import Entry
 from postroom.outcome import Settled, sent
 from postroom.relay.server_watch import ServerWatch
+from postroom.statement import Statement
 
 _TRUST_SECONDS = 0.1
 """How long a check of a connection is valid; no failover behind a proxy is that fast."""
@@ -62,6 +65,7 @@ class ServerFence(ServerWatch):
         self._checking = asyncio.Lock()
         self._has_started = False
         self._can_read_inbox = False
+        self._marking_store = self._store if isinstance(self._store, MarksOnServer) else None
         self._trusted: set[object] = set()
         self._trusted_until = 0.0
 
@@ -106,6 +110,34 @@ class ServerFence(ServerWatch):
         if isinstance(error, CommitsLostError):
             self._has_lost_commits = True
 
+    def _trusted_connections(self) -> set[object]:
+        now = time.monotonic()
+        if now > self._trusted_until:
+            self._trusted = set()
+            self._trusted_until = now + _TRUST_SECONDS
+        return self._trusted
+
+    async def mark(
+        self,
+        joined: JoinedTransaction,
+        mark: Statement,
+        insert: Callable[[Statement], Awaitable[CommitGuard | None]],
+    ) -> CommitGuard | None:
+        """Insert an inbox row, in a form that saves `require` its statement if a check is due."""
+        server = self.server
+        if not self.is_enforced or server is None or self._marking_store is None:
+            return await insert(mark)
+        connection = server, connection_ids(joined)
+        if connection in self._trusted_connections():
+            return await insert(mark)
+        checked = self._marking_store.mark_on_server(mark, server)
+        guard = None if checked is None else await insert(checked)
+        if guard is None:
+            # Only the plain form tells a duplicate from another server, which `require` refuses.
+            return await insert(mark)
+        self._trusted_connections().add(connection)
+        return guard
+
     async def require(self, joined: JoinedTransaction) -> None:
         """Raise unless the transaction may commit; handler threads call it too.
 
@@ -113,11 +145,7 @@ class ServerFence(ServerWatch):
         """
         if not self.is_enforced or self.server is None:
             return
-        now = time.monotonic()
-        if now > self._trusted_until:
-            self._trusted = set()
-            self._trusted_until = now + _TRUST_SECONDS
-        trusted = self._trusted
+        trusted = self._trusted_connections()
         connection = self.server, connection_ids(joined)
         if connection not in trusted:
             await self.require_server(joined)

@@ -176,6 +176,21 @@ select cast(:consumer as text), cast(:message_key as bytea), cast(:message_id as
 where not postroom_behind(cast(:route as text), cast(:key as text))
 on conflict (consumer, message_key) do nothing;
 
+-- name: mark-on-server
+insert into postroom_inbox (consumer, message_key, message_id, handled_at)
+select cast(:consumer as text), cast(:message_key as bytea), cast(:message_id as text),
+    {now} / 1000000 * 1000000 + cast(:nonce as bigint)
+where ({server}) = cast(:server as text)
+on conflict (consumer, message_key) do nothing;
+
+-- name: mark-behind-on-server
+insert into postroom_inbox (consumer, message_key, message_id, handled_at)
+select cast(:consumer as text), cast(:message_key as bytea), cast(:message_id as text),
+    {now} / 1000000 * 1000000 + cast(:nonce as bigint)
+where ({server}) = cast(:server as text)
+    and not postroom_behind(cast(:route as text), cast(:key as text))
+on conflict (consumer, message_key) do nothing;
+
 -- name: mark-many
 insert into postroom_inbox (consumer, message_key, message_id, handled_at)
 select new.consumer, new.message_key, new.message_id, {now}

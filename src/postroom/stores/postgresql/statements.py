@@ -69,3 +69,11 @@ def statement(
     if not rows:
         return Statement(sql[name], [], name)
     return Statement(sql[name], [{**columns_of(rows), "now": now}], name)
+
+
+def mark_on_server(sql: Mapping[str, str], mark: Statement, server: str) -> Statement | None:
+    """Return `mark` with the server as a condition; None if a subclass has changed its SQL."""
+    if mark.name not in _MARKS or mark.sql != sql[mark.name]:
+        return None
+    rows = [{**row, "server": server} for row in mark.rows]
+    return Statement(sql[f"{mark.name}-on-server"], rows, mark.name, mark.place)

@@ -179,6 +179,10 @@ class PostgresqlStore(ServerStore):
         (join,) = super().join_call(digest, route, call, grace)
         return [join, self._statement("lock-debounce", [{"digest": digest}]), join]
 
+    def mark_on_server(self, mark: Statement, server: str) -> Statement | None:
+        """Return a form of `mark` that inserts nothing on other servers; None if there is none."""
+        return statements.mark_on_server(self._sql, mark, server)
+
     async def located(self) -> Statement:
         """Return the statement that affects 1 row in a transaction in this database, else 0."""
         ((number, started),) = await self._database.read(lambda tx: tx.rows("identity"))
