@@ -222,7 +222,7 @@ workflows: $(ACTIONLINT) ## Check the GitHub workflows with actionlint
 hooks: $(HOOKS) ## Install the git hooks of .pre-commit-config.yaml
 	$(BIN)/pre-commit install
 
-bench: $(PEERS) ## Race a consumer against FastStream; ARGS='tasks --rounds 5' selects other suites
+bench: $(PEERS) ## Race a consumer and a relay against their peers; ARGS='tasks --rounds 5' selects other suites
 	@.ci/servers bench
 	$(BIN)/python -m bench $(ARGS)
 

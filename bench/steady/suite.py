@@ -35,7 +35,7 @@ class Case(NamedTuple):
 
 _POSTROOM_CONSUMER = partial(consumer, workload=CONSUMERS["Postroom"])
 CASES = {
-    "Relay, Postroom": Case(relay, _LONG | {1_000: 2, 3_000: 2}, counts_statements=True),
+    "Relay, Postroom": Case(relay, _LONG | {600: 2, 2_000: 2}, counts_statements=True),
     "Relay, textbook": Case(textbook_relay, _LONG | {0: 1}, counts_statements=True),
     "Consumer, Postroom": Case(_POSTROOM_CONSUMER, _SHORT, counts_statements=True),
     "Consumer, FastStream": Case(

@@ -1,14 +1,18 @@
-"""The performance tables and the chart, from bench/results/.
+"""The performance tables and charts, from bench/results/.
 
 `python -m tests.docs.performance_tables` writes them.
 """
 
 from bench.report import recorded, rounded
+from tests.docs import race_chart, sizing_chart
 from tests.docs.generated import ROOT, filled, markdown_table
-from tests.docs.race_chart import chart
+from tests.docs.sizing_rule import PROCESSES, points, rule
 
 PAGES = (ROOT / "docs/explain/performance.md", ROOT / "README.md")
-CHART = ROOT / "docs/images/race.svg"
+CHARTS = {
+    ROOT / "docs/images/race.svg": race_chart.chart,
+    ROOT / "docs/images/sizing.svg": sizing_chart.chart,
+}
 USAGE = ("Rate", "Its CPU", "PostgreSQL's CPU", "Memory")
 
 
@@ -64,6 +68,34 @@ def debezium():
     yield "Publisher", *USAGE
     for system in ("Postroom", "Debezium"):
         yield system, *usage("debezium", system)
+
+
+def steady_race():
+    peers = {"Relay": ("textbook", "the textbook relay"), "Consumer": ("FastStream", "FastStream")}
+    kinds = ("total CPU", "p50")
+    yield "Postroom", "Messages a second", "Ratio of the CPU times", "Ratio of the p50"
+    for process, (peer, label) in peers.items():
+        for rate in ("5", "20", "200"):
+            ratio = f"{process}, Postroom / {peer}"
+            ratios = (ranged("steady", f"{ratio}: {kind} at {rate}/s") for kind in kinds)
+            yield f"{process} against {label}", rate, *ratios
+
+
+def steady():
+    results = recorded("steady")
+    yield "Process", "Idle", "5/s", "20/s", "200/s", "p50 at 20/s", "Statements a message at 20/s"
+    for case, label in PROCESSES.items():
+        names = [f"{case}: share of a core at {rate}" for rate in ("idle", "5/s", "20/s", "200/s")]
+        names.append(f"{case}: p50 at 20/s")
+        names.append(f"Statements: {case.lower()}: statements at 20/s")
+        yield label, *(median("steady", name) if name in results else "" for name in names)
+
+
+def sizing_rule():
+    yield "Process", "`idle`", "`single`", "`plateau`", "`backlog`", "Measured up to"
+    for case, label in PROCESSES.items():
+        constants = (rounded(millis) if millis else "" for millis in rule(case))
+        yield label, *constants, f"{rounded(points(case)[-1].rate)}/s"
 
 
 def sizing():
@@ -134,6 +166,9 @@ TABLES = {
     "end to end": (end_to_end, "end-to-end"),
     "tasks": (tasks, "tasks"),
     "debezium": (debezium, "debezium"),
+    "steady race": (steady_race, "steady"),
+    "steady": (steady, "steady"),
+    "rule": (sizing_rule, "steady consume relay"),
     "sizing": (sizing, "consume relay debezium put embedded"),
     "memory": (memory, "memory memory-unbatched"),
     "advice": (advice, "advice"),
@@ -149,6 +184,7 @@ def table(name):
 
 
 if __name__ == "__main__":
-    CHART.write_text(chart(), "utf-8")
+    for path, draw in CHARTS.items():
+        path.write_text(draw(), "utf-8")
     for page in PAGES:
         page.write_text(filled(page, table), "utf-8")
