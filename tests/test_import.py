@@ -79,6 +79,15 @@ def test_opening_an_application_loads_its_relay_and_consumers():
     assert {"relay.relay", "consumer.runtime"} <= set(loaded)
 
 
+def test_a_worker_loads_no_other_command():
+    loaded = modules_after(
+        "from postroom.__main__ import _load_app; _load_app(['--app', 'shop:app', 'run'])"
+    )
+
+    assert [name for name in loaded if name.startswith("cli.commands.")] == ["cli.commands.workers"]
+    assert "operations.api" not in loaded
+
+
 def test_submodules_are_attributes_of_the_package():
     assert "desk" in modules_after("import postroom; postroom.desk.Desk; postroom.observe")
     assert not hasattr(postroom, "Relai")

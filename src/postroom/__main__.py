@@ -4,7 +4,12 @@ import gc
 import os
 import signal
 import sys
+from collections.abc import Callable
 from pathlib import Path
+
+# ruff: noqa: PLC0415 - the command line is slow to import
+
+_WORKER_COMMANDS = ("run", "relay", "consume")
 
 
 def run() -> None:
@@ -14,8 +19,7 @@ def run() -> None:
             setattr(sys, name, Path(os.devnull).open("w"))  # noqa: SIM115 - open until exit
     try:
         gc.disable()  # imports leave almost no garbage
-        from postroom.cli.main import app  # noqa: PLC0415 - slow to import
-
+        app = _load_app(sys.argv[1:])
         gc.freeze()  # collections, also those at exit, need not scan the imported modules
         gc.enable()
         app()
@@ -25,6 +29,21 @@ def run() -> None:
         if error.name not in {"typer", "rich"}:
             raise
         sys.exit("postroom: the command line needs Typer and Rich: install the extra `cli`")
+
+
+def _load_app(args: list[str]) -> Callable[[], object]:
+    """Return the command line; a worker gets it without the other commands, to save memory."""
+    from postroom.cli.commands import workers
+    from postroom.cli.group import command_of
+    from postroom.cli.root import root_app
+
+    if command_of(args) in _WORKER_COMMANDS:
+        worker_app = root_app()
+        worker_app.add_typer(workers.app)
+        return worker_app
+    from postroom.cli.main import app
+
+    return app
 
 
 if __name__ == "__main__":

@@ -64,7 +64,8 @@ class RootGroup(TyperGroup):
                 arg.encode()
             except UnicodeEncodeError:
                 raise typer.BadParameter(f"{redacted(arg)!a} is not valid UTF-8", ctx=ctx) from None
-        return super().parse_args(ctx, _globals_first(args))
+        front, rest = _split_globals(args)
+        return super().parse_args(ctx, front + rest)
 
     def invoke(self, ctx: Any) -> Any:
         """Run the command; on an error, print it with its fix and exit with its code."""
@@ -111,26 +112,33 @@ def _describe(error: Exception) -> tuple[Exit, str, str]:
             return Exit.BUG, reason, "this should not happen; --debug shows the traceback"
 
 
-def _globals_first(args: Sequence[str]) -> list[str]:
+def command_of(args: Sequence[str]) -> str | None:
+    """Return the first argument that does not belong to a global option."""
+    _, rest = _split_globals(args)
+    return rest[0] if rest else None
+
+
+def _split_globals(args: Sequence[str]) -> tuple[list[str], list[str]]:
+    """Return the global options with their values, and the other arguments."""
     front: list[str] = []
     rest: list[str] = []
     remaining = iter(args)
     for arg in remaining:
         if arg == "--":
-            return [*front, *rest, arg, *remaining]
+            return front, [*rest, arg, *remaining]
         if arg in _FLAGS or arg.startswith(tuple(f"{name}=" for name in _WITH_VALUE)):
             front.append(arg)
         elif arg in _WITH_VALUE:
             front += [arg, *[value for value in [next(remaining, None)] if value is not None]]
         else:
             rest.append(arg)
-    return front + rest
+    return front, rest
 
 
 def _arrange_help(root: Any) -> None:
     """Put the commands in the order of their tasks, and tidy their parameters."""
     for task, names in _TASKS.items():
-        for name in names:
+        for name in filter(root.commands.__contains__, names):
             command = root.commands.pop(name)
             command.rich_help_panel = task
             root.commands[name] = command
