@@ -60,6 +60,8 @@ class MysqlConnection:
         self._lock = {"prefix": prefix}
         self._timeouts = timeouts
         self._altering = False
+        self._unsent_begin = ""
+        """The start of a read-only transaction, which shares its first query's round trip."""
         self.version = ""
         self.mariadb = False
 
@@ -110,7 +112,7 @@ class MysqlConnection:
             return
         start = f"{settings}; set transaction isolation level {_ISOLATION[mode]}; start transaction"
         if mode is Mode.READ:
-            await self.execute(f"{start} read only", None)
+            self._unsent_begin = f"{start} read only; "
         # An administrator's account could otherwise write to a demoted primary.
         elif _is_on((await self.execute(f"{start}; select @@read_only", None)).rows[0][0]):
             raise OperationalError(_READ_ONLY, "the server has read_only set")
@@ -118,15 +120,17 @@ class MysqlConnection:
     async def execute(self, sql: str, values: Mapping[str, object] | None) -> Result:
         """Run SQL with `:name` parameters, or a script if `values` is None."""
         cursor = self._driver.cursor()
+        begin = self._unsent_begin
+        self._unsent_begin = ""
         if values is None:
-            await cursor.execute(sql)
+            await cursor.execute(begin + sql)
         else:
             text, names, expanded = _prepared(sql)
             given = [values[name] for name in names]
             for place, value in enumerate(given):
                 if type(value) is list:
                     given[place] = tuple(value) if names[place] in expanded else _json(value)
-            await cursor.execute(text, given)
+            await cursor.execute(begin + text, given)
         while await cursor.nextset():
             pass
         columns = [column[0] for column in cursor.description or ()]

@@ -199,7 +199,7 @@ class MysqlStore(PollingStore):
     _caller = _MysqlCaller
     _chooses_lanes_first = True
     _last_poll: frozenset[Any] = frozenset()
-    """Its rows were committed, so an equal result needs no second query."""
+    """Its rows were committed, so a result without other rows needs no second query."""
 
     def _configure(self, url: str, timeouts: Timeouts, password: Password | None) -> MysqlServer:
         return MysqlServer(url, self._sql, prefix=self.prefix, timeouts=timeouts, password=password)
@@ -244,7 +244,7 @@ class MysqlStore(PollingStore):
 
         async def poll(tx: Transaction) -> frozenset[Any]:
             rows = frozenset(await tx.raw("poll"))  # may include uncommitted ones
-            if rows == self._last_poll:
+            if rows <= self._last_poll:
                 return rows
             heads = [row for row in rows if row[0] is not None]
             return frozenset(await tx.raw("poll-committed", heads=heads))

@@ -20,6 +20,8 @@ from postroom.stores.rows import by_route, entry_of
 _ROUTE, _KEY, _BEHIND = 2, 13, 20
 """Column indexes. The last is set if the row's key has a blocking row, which may be a later one."""
 _KEYS_AT_ONCE = 100
+_FEW_LANES = 4
+"""A caller that asks for so few lanes usually knows that they have rows."""
 
 _Key = tuple[str, str | bytes]
 FirstSeqs = dict[LaneId, int]
@@ -51,7 +53,7 @@ async def read(
     max_bytes: int,
     skip: Collection[int],
 ) -> list[Entry]:
-    """Return entries, oldest first; `firsts` is the result of `choose_lanes`, if that has run."""
+    """Return entries, oldest first; `firsts` has the lanes to read, if they are chosen."""
     if firsts is None:
         firsts = await choose_lanes(tx, lanes, backlog)
     queues = [_Queue(*lane_id, first in skip) for lane_id, first in firsts.items()]
@@ -74,6 +76,15 @@ async def read(
         for row in rows
     )
     return sorted(entries, key=lambda entry: entry.seq)
+
+
+def choose_without_query(
+    lanes: Sequence[Lane], backlog: FirstSeqs, skip: Collection[int]
+) -> FirstSeqs | None:
+    """Choose all of a few lanes, unless their first seqs are needed to tell which are in flight."""
+    if skip or len(lanes) > _FEW_LANES:
+        return None
+    return {(lane.route, lane.number): backlog.pop((lane.route, lane.number), 0) for lane in lanes}
 
 
 async def choose_lanes(tx: Transaction, lanes: Sequence[Lane], backlog: FirstSeqs) -> FirstSeqs:

@@ -184,8 +184,8 @@ class PollingStore(ServerStore):
         """Return ready rows, oldest first; each lane that has any gets a share of `limit`."""
         if not lanes:
             return []
-        firsts = None
-        if self._chooses_lanes_first:
+        firsts = reading.choose_without_query(lanes, self._backlog, skip)
+        if firsts is None and self._chooses_lanes_first:
             choose = partial(reading.choose_lanes, lanes=lanes, backlog=self._backlog)
             if not (firsts := await self._pool.run(None, choose)):
                 return []
