@@ -1,6 +1,7 @@
 """Run the overlapping rounds of one route: sweep, read, publish and settle."""
 
 import asyncio
+from collections import Counter
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
 from itertools import groupby
@@ -49,6 +50,9 @@ class Dispatcher(RouteWorker):
 
     Rounds start one at a time and then overlap: while one waits for the broker, the next is read
     and the previous one is settled. `InFlight` keeps them from reading the same rows.
+
+    Without a backlog, a round reads only the lanes that its wake-up names, and no read follows it.
+    A wrong guess costs only time, because a poll covers the other lanes.
     """
 
     def __init__(
@@ -80,11 +84,20 @@ class Dispatcher(RouteWorker):
         self._in_flight = InFlight(max_rounds=options.overlap, by_row=route.pipelined_keys)
         self._size = BatchSize(store, options)
         self._unsettled: list[_Unsettled] = []
+        self._caught_up_at: float | None = None
+        """When a read of all lanes found no backlog; None if there may be one."""
+        self._unread: set[int] = set()
+        """Without a backlog: the lanes that may have ready rows, besides those of a wake-up."""
 
     @property
     def idle(self) -> bool:
         """Whether no round is in flight."""
         return self._in_flight.idle
+
+    @property
+    def is_caught_up(self) -> bool:
+        """Whether it has no backlog."""
+        return self._caught_up_at is not None
 
     async def step(self) -> Step:
         """Run `overlap` rounds concurrently, to completion. Never sleeps."""
@@ -102,10 +115,23 @@ class Dispatcher(RouteWorker):
 
     async def round(self) -> Step:
         """Run one round to completion; it does nothing if other rounds have all the work."""
+        try:
+            step = await self._round()
+        except BaseException:
+            self._caught_up_at = None
+            raise
+        if step.sent < step.read:
+            self._caught_up_at = None
+        if self.is_caught_up and self._unread and not step.idle:
+            self.wakeup.set_for(frozenset())
+        return step
+
+    async def _round(self) -> Step:
         async with self._starting:
+            new_lanes = self.wakeup.lanes
             # Clear before reading, so that a wake-up during the read causes another one.
             self.wakeup.clear()
-            started = await self._begin()
+            started = await self._begin(new_lanes)
             if isinstance(started, Step):
                 return started
             if started.isolated:
@@ -120,25 +146,30 @@ class Dispatcher(RouteWorker):
 
     # The start of a round: one round at a time
 
-    async def _begin(self) -> _Round | Step:
+    async def _begin(self, new_lanes: frozenset[int] | None) -> _Round | Step:
         """Read a batch and hold blocked rows; return the round, or a Step if nothing was read."""
         await self._retry_settles()
         if self.outage.active:
-            self.sweeper.suspend()
+            self._suspend()
             await self._in_flight.wait_idle()
             if not await self._probe():
                 return Step()
         lanes = self.leases.lanes(self.route.name)
         if not lanes:
-            self.sweeper.suspend()
+            self._suspend()
             return Step()
         done = Step(ready=await self.sweeper.sweep(lanes, self._in_flight.lane_numbers))
-        batch = await self._occupy(lanes, await self._read(lanes))
+        if new_lanes is not None and not done.ready and self._are_other_lanes_polled():
+            entries = await self._read_new(lanes, new_lanes)
+        else:
+            entries = await self._read_all(lanes)
+        batch = await self._occupy(lanes, entries)
         if not batch.entries:
             if self.idle:
                 self._size.reset()
             return done
-        self.sweeper.soon()
+        if not self.is_caught_up:
+            self.sweeper.soon()
         try:
             self.observers.emit(events.Read(route=self.route.name, entries=batch.entries))
             return await self._plan_round(batch, done)
@@ -146,43 +177,86 @@ class Dispatcher(RouteWorker):
             self._vacate(batch)
             raise
 
+    def _suspend(self) -> None:
+        self.sweeper.suspend()
+        self._caught_up_at = None
+
     async def _retry_settles(self) -> None:
         for pending in tuple(self._unsettled):
             await self._settle_batch(pending.batch, pending.settled)
             self._unsettled.remove(pending)
             self._vacate(pending.batch)
 
-    async def _read(self, lanes: Sequence[Lane]) -> Sequence[Entry]:
-        """Read this round's share of the free lanes, or the other free lanes if it is empty."""
+    def _are_other_lanes_polled(self) -> bool:
+        if self._caught_up_at is None:
+            return False
+        age = self._clock.elapsed() - self._caught_up_at
+        return self.sweeper.is_deferred or age < self.options.poll.total_seconds()
+
+    async def _read_new(self, lanes: Sequence[Lane], new_lanes: frozenset[int]) -> Sequence[Entry]:
+        """Read the lanes with new rows, and those that earlier reads have left."""
+        only_new = new_lanes - self._unread
+        self._unread |= new_lanes
+        unread = [lane for lane in lanes if lane.number in self._unread]
+        entries, has_backlog = await self._read(unread)
+        # Any other row may be a key's head, whose settle makes the held rows ready.
+        self._unread -= only_new.intersection(entry.lane for entry in entries)
+        if has_backlog:
+            self._caught_up_at = None
+        return entries
+
+    async def _read_all(self, lanes: Sequence[Lane]) -> Sequence[Entry]:
+        self._caught_up_at = None
+        self._unread = {lane.number for lane in lanes}
+        began = self._clock.elapsed()
+        entries, has_backlog = await self._read(lanes)
+        if not has_backlog:
+            self._caught_up_at = began
+        return entries
+
+    async def _read(self, lanes: Sequence[Lane]) -> tuple[Sequence[Entry], bool]:
+        """Read this round's share of the free lanes, or the other free lanes if it is empty.
+
+        Also return whether a limit may have cut the result short.
+        """
         free = self._in_flight.free(lanes)
         share = self._in_flight.share(free, lanes)
         was_idle = self._in_flight.was_idle
-        entries = await self._read_lanes(share)
-        # The per-lane limit is rounded down, so a batch from a backlog may not be full, but it is
-        # rarely less than half full. If it is, the next round just starts a little later.
-        full = 2 * len(entries) > self.options.batch
+        entries, has_backlog = await self._read_lanes(share)
+        full = self._is_full(entries)
         if was_idle and full:
             entries = self._in_flight.part(entries)
             self.wakeup.set()
         elif entries and self._in_flight.leaves_work(share, free, full=full):
             self.wakeup.set()
         if entries or len(share) == len(free):
-            return entries
+            return entries, has_backlog
         return await self._read_lanes([lane for lane in free if lane not in share])
 
-    async def _read_lanes(self, lanes: Sequence[Lane]) -> Sequence[Entry]:
+    def _is_full(self, entries: Sequence[Entry]) -> bool:
+        # The per-lane limit is rounded down, so a batch from a backlog may not be full, but it is
+        # rarely less than half full. If it is, the next round just starts a little later.
+        return 2 * len(entries) > self.options.batch
+
+    async def _read_lanes(self, lanes: Sequence[Lane]) -> tuple[Sequence[Entry], bool]:
         if not lanes:
-            return ()
+            return (), False
         limit = self._size.current + min(len(self._suspects), self.options.batch)
+        per_lane = max(1, limit // self._in_flight.busy(lanes))
+        max_bytes = self.options.max_batch_bytes
+        in_rounds = set(self._in_flight.lane_numbers())
         entries = await self.store.read(
-            lanes,
-            limit=limit,
-            per_lane=max(1, limit // self._in_flight.busy(lanes)),
-            max_bytes=self.options.max_batch_bytes,
-            skip=self._in_flight.rows(),
+            lanes, limit=limit, per_lane=per_lane, max_bytes=max_bytes, skip=self._in_flight.rows()
         )
-        self._in_flight.record_read(lanes, entries)
-        return entries
+        counts = Counter(entry.lane for entry in entries)
+        has_backlog = (
+            self._is_full(entries)
+            or per_lane in counts.values()
+            or 2 * sum(len(entry.message.payload) for entry in entries) > max_bytes
+        )
+        self._in_flight.record_read(lanes, entries if has_backlog else ())
+        self._unread -= {lane.number for lane in lanes}.difference(counts, in_rounds)
+        return entries, has_backlog
 
     async def _occupy(self, lanes: Sequence[Lane], entries: Sequence[Entry]) -> Batch:
         """Mark these entries as in flight, dropping those whose lane is no longer owned."""

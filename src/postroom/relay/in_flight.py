@@ -52,7 +52,7 @@ class InFlight:
         self._idle = asyncio.Event()
         self._idle.set()
         self._busy: dict[int, int] = {}
-        """Lanes that had rows at their last read, mapped to the number of that read."""
+        """Lanes that had a backlog at their last read, mapped to the number of that read."""
         self._reads = 0
 
     def rows(self) -> Collection[int]:
@@ -87,7 +87,7 @@ class InFlight:
 
     @property
     def was_idle(self) -> bool:
-        """Whether every lane was empty at its last read."""
+        """Whether no lane had a backlog at its last read."""
         return not self._busy
 
     def part(self, entries: Sequence[Entry]) -> Sequence[Entry]:

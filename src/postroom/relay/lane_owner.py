@@ -162,7 +162,7 @@ class LaneOwner:
     async def _serve(self, worker: RouteWorker, number: int) -> None:
         """Run rounds until stopped; the first loop of a route also probes its broker."""
         last_heartbeat = last_probe = -math.inf
-        step = None
+        is_waiting = False
         while not self._stopping.is_set():
             now = self._clock.elapsed()
             if number == 0 and self._is_probe_due(worker, now - last_probe):
@@ -171,16 +171,17 @@ class LaneOwner:
             if now - last_heartbeat >= _HEARTBEAT:
                 self._emit_heartbeat(f"{worker.route.name}-{number}")
                 last_heartbeat = now
-            if step is not None and step.idle and worker.may_skip_round:
+            if is_waiting and worker.may_skip_round:
                 await self._wait_for_work(worker)
                 continue
             step = await self._store_outage.guard(
                 worker.round, self._stopping, worker.route.name, worker.can_sweep
             )
+            is_waiting = step is not None and (step.idle or worker.is_caught_up)
             if step is None:
                 continue
             self._store_outage.succeeded()
-            if step.idle and not self._stopping.is_set():
+            if is_waiting and not self._stopping.is_set():
                 await self._wait_for_work(worker)
 
     def _is_probe_due(self, worker: RouteWorker, age: float) -> bool:

@@ -42,6 +42,7 @@ class LaneLeases:
         self._observers = observers
         self._reachable = reachable
         self._lanes: dict[tuple[str, int], Lane] = {}
+        self._by_route: dict[str, list[Lane]] = {}
         self._valid_until = 0.0
         self._granted_until = 0.0
         self._renew_at: float | None = None
@@ -104,7 +105,7 @@ class LaneLeases:
         """Return a route's lanes to work on; none without a lease, at shutdown or in a pause."""
         if self.remaining <= 0 or self._closing or self.is_paused(route):
             return ()
-        lanes = [lane for lane in self._lanes.values() if lane.route == route]
+        lanes = self._by_route.get(route, [])
         if self._unconfirmed:
             return [lane for lane in lanes if lane not in self._unconfirmed]
         return lanes
@@ -168,7 +169,7 @@ class LaneLeases:
     def rename(self, relay: str) -> None:
         """Continue as a new relay, which owns no lanes."""
         self._relay = relay
-        self._lanes.clear()
+        self._own(())
         self._valid_until = 0.0
         self._renew_at = None
 
@@ -176,7 +177,7 @@ class LaneLeases:
         """Give up all lanes; with `silently`, skip the database and let the lease expire."""
         async with self._lock:
             given = tuple(self._lanes.values())
-            self._lanes.clear()
+            self._own(())
             self._valid_until = 0.0
             self._renew_at = None
             self.pauses.clear()  # another run reports them again
@@ -191,8 +192,7 @@ class LaneLeases:
         """Give up every lane with nothing in flight, and stop acquiring lanes."""
         async with self._lock:
             idle = tuple(lane for lane in self._lanes.values() if lane not in self._busy)
-            for lane in idle:
-                del self._lanes[lane.route, lane.number]
+            self._own([lane for lane in self._lanes.values() if lane in self._busy])
             self._closing = True
             if idle:
                 await self._store.give(idle)
@@ -230,11 +230,17 @@ class LaneLeases:
                     changed |= state.update(self._report.pauses)
         return changed
 
+    def _own(self, lanes: Sequence[Lane]) -> None:
+        self._lanes = {(lane.route, lane.number): lane for lane in lanes}
+        self._by_route = {}
+        for lane in self._lanes.values():
+            self._by_route.setdefault(lane.route, []).append(lane)
+
     def _replace(self, lanes: Sequence[Lane], *, lapsed: bool) -> bool:
         if list(lanes) == list(self._lanes.values()):
             return False
         before = set(self._lanes.values())
-        self._lanes = {(lane.route, lane.number): lane for lane in lanes}
+        self._own(lanes)
         after = set(lanes)
         self.abandoned &= after
         self.abandoned |= after - before if self._report is None else self._report.abandoned

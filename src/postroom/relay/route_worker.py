@@ -106,6 +106,11 @@ class RouteWorker(ABC):
         return self.idle and self.reachable and bool(self.leases.lanes(self.route.name))
 
     @property
+    def is_caught_up(self) -> bool:
+        """Whether it may wait for a wake-up although its last round had work."""
+        return False
+
+    @property
     def may_skip_round(self) -> bool:
         """Whether a shared poll has found nothing for it, and nothing has happened since."""
         if self.wakeup.is_set() or not self.sweeper.is_deferred:

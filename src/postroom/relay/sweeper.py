@@ -108,7 +108,7 @@ class Sweeper:
         # Rows are also read, and may expire, while the first sweep runs or after it failed.
         await self._read_clock(max_age=math.inf)
         now = self._clock.elapsed()
-        if set(lanes) != set(self._lanes):
+        if lanes != self._lanes and set(lanes) != set(self._lanes):
             self._lanes = lanes
             self._next_at = self._needed_at = self._orphans_at = now
             lanes = self._with_resumed(lanes, busy)
