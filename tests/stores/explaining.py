@@ -46,6 +46,7 @@ def seen(monkeypatch: pytest.MonkeyPatch) -> Seen:
         """Leave the read to the pool, where it can be explained."""
 
     monkeypatch.setattr(database, "Transaction", Explaining)
+    monkeypatch.setattr(database.Database, "autocommit", database.Database.write)
     monkeypatch.setattr(ReadConnection, "open", stay_closed)
     return seen
 

@@ -17,6 +17,7 @@ from postroom.errors import SchemaMismatch, StoreError, StoreUnavailable
 from postroom.lab.servers.postgresql import PostgresqlServer, installed
 from postroom.lab.servers.proxy import Proxy
 from postroom.message import State
+from postroom.outcome import Dead, Settled
 from postroom.store import Query
 from postroom.stores.postgresql import PostgresqlStore
 from postroom.stores.postgresql.errors import translate
@@ -112,7 +113,16 @@ async def test_connections_that_died_while_idle_are_replaced(
         await lease(store)
 
 
-async def test_a_backend_ended_inside_a_transaction_changes_nothing(sandbox: StoreFixture) -> None:
+async def end_blocked_backend(sandbox, blocker):
+    await waiting(sandbox, blocker)
+    await sandbox.sql(
+        "select pg_terminate_backend(pid, 20000) from pg_stat_activity "
+        "where $1 = any (pg_blocking_pids(pid))",
+        blocker.get_server_pid(),
+    )
+
+
+async def test_a_single_statement_is_repeated_on_a_new_connection(sandbox):
     store = await sandbox.store()
     lanes = await lease(store)
     await sandbox.put(message("a"), message("b"))
@@ -121,12 +131,23 @@ async def test_a_backend_ended_inside_a_transaction_changes_nothing(sandbox: Sto
     async with sandbox.connected() as person, person.transaction():
         await person.execute("select from postroom_outbox where id = 'b' for update")
         settling = asyncio.ensure_future(store.settle(lanes, sent(*entries), keep=False))
-        await waiting(sandbox, person)
-        await sandbox.sql(
-            "select pg_terminate_backend(pid) from pg_stat_activity "
-            "where $1 = any (pg_blocking_pids(pid))",
-            person.get_server_pid(),
-        )
+        await end_blocked_backend(sandbox, person)
+
+    assert len(await settling) == 2
+    assert await unsent(sandbox) == []
+
+
+async def test_a_backend_ended_inside_a_transaction_changes_nothing(sandbox: StoreFixture) -> None:
+    store = await sandbox.store()
+    lanes = await lease(store)
+    await sandbox.put(message("a"), message("b"))
+    entries = await sandbox.look(store, lanes)
+    outcomes = [Settled(entries[0], Dead(error="no", blocks=False)), *sent(entries[1])]
+
+    async with sandbox.connected() as person, person.transaction():
+        await person.execute("select from postroom_outbox where id = 'b' for update")
+        settling = asyncio.ensure_future(store.settle(lanes, outcomes, keep=False))
+        await end_blocked_backend(sandbox, person)
         with pytest.raises(StoreUnavailable, match=r"08003|57P01"):
             await settling
 

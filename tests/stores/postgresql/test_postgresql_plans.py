@@ -16,10 +16,10 @@ from postroom.lane import Lane
 from postroom.message import Entry, State
 from postroom.outcome import Dead, Retry, Settled
 from postroom.store import Query
-from postroom.stores.postgresql import PostgresqlStore
+from postroom.stores.postgresql import PostgresqlStore, settling
 from postroom.stores.postgresql.low_water_marks import LOOKBACK
 from postroom.stores.postgresql.names import identifier
-from tests.stores.explaining import Seen, buffers, nodes, seen
+from tests.stores.explaining import NO_AUTOVACUUM, Seen, buffers, nodes, seen
 from tests.stores.postgresql.fixtures import SECOND, StoreFixture, drop, lease, sent
 from tests.support.postgresql import database
 from tests.support.servers import Server, needed, postgresql_servers
@@ -168,6 +168,7 @@ async def test_read_and_look_that_were_planned_for_no_values(
     assert reader is not None
     await until(lambda: reader.ready)
     assert len(await read(store, lanes)) == 100
+    await store.sweep(lanes, limit=500, orphans=False)
 
     plan, look = [await generic(store, lanes, query) for query in ("read", "look")]
 
@@ -195,17 +196,71 @@ async def generic(store: PostgresqlStore, lanes: Sequence[Lane], query: str) -> 
         "limit": 500,
         "max_bytes": 8 << 20,
     }
-    _, names = translate(store._sql[query], "numeric_dollar")
+    reader = store._reader
+    statement = reader._statements[query]
+    return await explain_prepared(reader._connection, statement, store._sql[query], values)
+
+
+async def explain_prepared(connection, statement, sql, values):
+    _, names = translate(sql, "numeric_dollar")
     given = ", ".join(
         f"'{{{', '.join(map(str, value))}}}'" if isinstance(value, list) else str(value)
         for value in (values[name] for name in names)
     )
-    statement = store._reader._statements[query].get_name()
-    text = await store._reader._connection.fetchval(
-        f"explain (analyze, buffers, format json) execute {statement}({given})"
+    text = await connection.fetchval(
+        f'explain (analyze, buffers, format json) execute "{statement.get_name()}"({given})'
     )
     plan: dict[str, Any] = json.loads(text)[0]["Plan"]
     return plan
+
+
+async def generic_settle(store, lanes, entries, *, keep):
+    """Return the plan of the prepared settle for all entries but the first, which prepares it."""
+    query = "settle-sent" if keep else "settle-gone"
+    first, *others = entries
+
+    async def explain(tx):
+        await settling.settle_plain(tx, lanes, sent(first), keep=keep)
+        values = {
+            **settling._fence(lanes),
+            **settling._which(others),
+            "keys": [entry.message.key for entry in others],
+            "can_release": "false",
+            "now": "null",
+            "route": "'default'",
+        }
+        return await explain_prepared(tx.connection, tx.prepared[query], tx.sql[query], values)
+
+    return {query: [await store._database.autocommit(explain)]}
+
+
+@pytest.mark.parametrize("keep", [True, False])
+async def test_a_settle_that_was_planned_for_no_values(store, keep):
+    lanes = await lease(store)
+
+    plans = await generic_settle(store, lanes, await read(store, lanes), keep=keep)
+
+    check(plans, *plans, 100 * WRITTEN, "outbox_pkey", "outbox_blockers")
+    assert await read(store, lanes) == []
+
+
+@pytest.mark.parametrize("keep", [True, False])
+async def test_a_settle_that_was_planned_for_an_almost_empty_table(server, keep):
+    small = StoreFixture(server.url, f"plans {uuid4().hex[:8]}")
+    store = await small.store(timed=False)
+    await store.migrate()
+    await small.sql(NO_AUTOVACUUM)
+    await small.sql(rows(1, state="ready"))
+    await small.sql("analyze postroom_outbox")
+    lanes = await lease(store)
+    await store.settle(lanes, sent(*await read(store, lanes)), keep=keep)
+    await small.sql(rows(20_000, state="ready"))
+
+    plans = await generic_settle(store, lanes, await read(store, lanes), keep=keep)
+
+    await store.close()
+    await drop(server.url, small.schema)
+    check(plans, *plans, 500 * WRITTEN, "outbox_pkey", "outbox_blockers")
 
 
 async def test_read_with_nothing_ready(

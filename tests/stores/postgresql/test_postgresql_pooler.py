@@ -12,13 +12,23 @@ import asyncpg
 import pytest
 
 from postroom._internal.clock import Clock
+from postroom.abilities.finding_work import WaitResult
 from postroom.store import Store
 from postroom.stores.postgresql import PostgresqlStore
 from postroom.stores.postgresql.listener import Listener
 from postroom.testing.conformance.stage import Run
 from postroom.testing.conformance.store_suite import StoreSuite
 from tests.stores.pgbouncer import SESSIONS, pooled
-from tests.stores.postgresql.fixtures import StoreFixture, connected, drop, lease, run, unhurried
+from tests.stores.postgresql.fixtures import (
+    StoreFixture,
+    connected,
+    drop,
+    lease,
+    message,
+    run,
+    sent,
+    unhurried,
+)
 from tests.support.postgresql import AWKWARD
 from tests.support.servers import Server, needed, postgresql_servers
 
@@ -118,10 +128,12 @@ async def test_nothing_stays_behind_in_a_session(sandbox: StoreFixture, server: 
         await store.open()
         lanes = await lease(store)
 
-        for _ in range(20):
+        for number in range(20):
             await store.read(lanes, limit=9, per_lane=9, max_bytes=999)
             await store.sweep(lanes, limit=9, orphans=True)
-            await store.settle(lanes, [], keep=True)
+            await sandbox.put(message(str(number)))
+            assert await store.settle(lanes, sent(*await sandbox.look(store, lanes)), keep=True)
+            await lease(store)
             await store.wait(timedelta(0))
             assert store._reader is not None
             store._reader.open()
@@ -133,6 +145,20 @@ async def test_nothing_stays_behind_in_a_session(sandbox: StoreFixture, server: 
         await store.close()
 
     assert after == before
+
+
+async def test_a_wait_is_short_only_after_a_put(sandbox, url):
+    store = await sandbox.store(timed=False, url=url)
+    await store.wait(timedelta(0))
+    await store.new_rows(after=0, count=9, seqs=())
+    await store.wait(timedelta(seconds=0.3))
+    assert store.last_wait is WaitResult.TIMEOUT
+
+    await sandbox.put(message("a"))
+    await store.new_rows(after=0, count=9, seqs=())
+    await store.wait(timedelta(seconds=20))
+
+    assert store.last_wait is WaitResult.POLL
 
 
 async def test_a_pooler_that_is_found_out_late_keeps_no_listener(

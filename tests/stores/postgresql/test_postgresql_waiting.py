@@ -9,9 +9,12 @@ from urllib.parse import urlsplit
 
 import pytest
 
+from postroom._internal.clock import SystemClock
 from postroom.lab.servers.proxy import Proxy
+from postroom.relay.new_rows import NewRows
 from postroom.stores.postgresql import PostgresqlStore, listener
 from tests.stores.postgresql.fixtures import StoreFixture, message
+from tests.support.waiting import until
 
 LONG = timedelta(hours=1)
 NOW = timedelta(0)
@@ -142,26 +145,46 @@ async def test_commits_that_follow_each_other_share_one_word(
     assert told == 0
 
 
-async def test_nobody_is_told_while_each_look_finds_something(
-    sandbox: StoreFixture, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    """In a busy time the relay asks by itself, so that no writer pays for telling it."""
-    monkeypatch.setattr(listener, "BUSY_PERIOD", 3600.0)
+async def test_busy_writers_do_not_notify(sandbox, monkeypatch):
+    monkeypatch.setattr(listener, "_RATE_WINDOW", 3600.0)
+    monkeypatch.setattr(listener, "BUSY_RATE", 2 / 3600)
     store = await asleep(sandbox)
-    assert store._listener is not None
-    await sandbox.sql(PLAIN, "wakes")
+    await store.new_rows(after=0, count=9, seqs=())
+    await notifications(sandbox, store, "a", "b", "c")
     await soon(store)
+    await store.new_rows(after=0, count=9, seqs=())
+    await notifications(sandbox, store, "clears the flag")
+    await until(lambda: store._listener._flag_cleared)
 
     told = 0
     for number in range(5):
-        for found in (True, False):
-            store._listener.record_read(found=found)
-        told += await notifications(sandbox, store, f"busy-{number}")
         await soon(store)
+        await store.new_rows(after=4 + number, count=9, seqs=())
+        told += await notifications(sandbox, store, f"busy-{number}")
     assert told == 0
 
+    monkeypatch.setattr(listener, "_RATE_WINDOW", 1e-9)
     await soon(store)
-    assert await notifications(sandbox, store, "after a look that found nothing") == 1
+    assert await notifications(sandbox, store, "after the load") == 1
+
+
+async def test_a_put_that_has_not_seen_the_flag_is_polled_for(sandbox, monkeypatch):
+    monkeypatch.setattr(listener, "HEARTBEAT_INTERVAL", 3600.0)
+    store = await sandbox.store(timed=False)
+    new_rows = NewRows(store, SystemClock())
+    rows = ()
+    async with sandbox.connected() as writer, writer.transaction():
+        await writer.execute(PLAIN, "began before the flag")
+        for _ in range(3):
+            await store.wait(NOW)
+        await new_rows.read()
+
+    while not rows:
+        await soon(store)
+        rows, _ = await new_rows.read()
+
+    assert [row.seq for row in rows] == [1]
+    assert await quiet(store)
 
 
 async def test_a_writer_that_gives_up_costs_no_more_than_a_poll(

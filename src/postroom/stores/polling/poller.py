@@ -32,7 +32,7 @@ class Poller:
         if self._task is None or self._task.done():
             self._task = asyncio.create_task(self._run(), name="postroom-poller")
         try:
-            async with self._wakeups.waiting(timeout) as waiter:
+            with self._wakeups.waiting(timeout) as waiter:
                 await waiter.wait()
         finally:
             self._waiting -= 1

@@ -9,6 +9,14 @@ select {transaction-settings};
 begin isolation level read committed;
 select set_config('lock_timeout', '{lock}', true), {transaction-settings};
 
+-- name: restore-for-begin-read
+-- A session that `own-session` has configured behaves like any other in a transaction.
+set local lock_timeout to default;
+{restore-for-begin-write};
+
+-- name: restore-for-begin-write
+set local plan_cache_mode to default;
+
 -- name: transaction-settings
 set_config('statement_timeout', '{statement}', true),
     set_config('idle_in_transaction_session_timeout', '{idle}', true),
@@ -166,6 +174,10 @@ from (
 ) as until, postroom_asleep as asleep
 where asleep.last_value < until.moment - cast(:length as bigint) / 2;
 
+-- name: sleep-and-new-rows
+-- The filter runs first, so a put that has not seen the flag is below the position in the result.
+select * from ({new-rows}) as new where (select count(*) from ({sleep}) as slept) >= 0;
+
 -- name: end-of-outbox
 {position};
 
@@ -234,7 +246,7 @@ where locktype = 'relation' and mode = 'RowExclusiveLock'
 group by relation;
 
 -- name: own-session
--- For a session that no pooler shares. Prepared reads use a generic plan and these settings, also
+-- For a session that no pooler shares. Prepared statements use a generic plan and these settings, also
 -- when they are replanned.
 select set_config('statement_timeout', cast(:timeout as text), false),
     set_config('jit', 'off', false),
@@ -242,6 +254,9 @@ select set_config('statement_timeout', cast(:timeout as text), false),
     set_config('enable_bitmapscan', 'off', false),
     set_config('plan_cache_mode', 'force_generic_plan', false),
     set_config('default_transaction_isolation', 'read committed', false);
+
+-- name: session-lock-timeout
+select set_config('lock_timeout', cast(:timeout as text), false);
 
 -- name: backend
 select pg_backend_pid();

@@ -15,6 +15,7 @@ from postroom.errors import SchemaMismatch, StoreError, StoreUnavailable
 from postroom.stores.connecting import as_connection_error
 from postroom.stores.current_server import CurrentServer
 from postroom.stores.passwords import Password
+from postroom.stores.postgresql import own_session
 from postroom.stores.postgresql.connector import Connector
 from postroom.stores.postgresql.errors import (
     CLIENT_ERRORS,
@@ -24,6 +25,7 @@ from postroom.stores.postgresql.errors import (
     is_read_only,
     is_retryable,
     is_schema_mismatch,
+    is_statement_outdated,
     translate,
 )
 from postroom.stores.postgresql.identity import FormerPrimaryError, identify
@@ -46,6 +48,7 @@ _TRIES = 5
 _CANCEL_GRACE = 0.2
 """Seconds that a cancelled connection attempt gets to finish; enough for a reachable server."""
 _MILLISECOND = timedelta(milliseconds=1)
+_AUTOCOMMIT = "autocommit"
 _ARRAYS = (
     "select cast($1 as bigint[]), cast($2 as smallint[]), cast($3 as text[]),"
     " cast($4 as bytea[]), cast($5 as boolean[]), cast($6 as integer[])"
@@ -68,8 +71,8 @@ class Patience:
 class Database:
     """A small connection pool; each connection runs one short transaction at a time.
 
-    It keeps no session state, so it works behind any pooler. It uses no named prepared statements,
-    so each statement is planned for the table's current state.
+    Transactions need no session state, so they work behind any pooler, and their statements are
+    planned for the table's current state. Only `autocommit` keeps state, where there is no pooler.
     """
 
     def __init__(
@@ -92,6 +95,8 @@ class Database:
         self.timeouts = timeouts
         self.now = now
         self._pool: Pool | None = None
+        self._sessions: dict[Any, dict[str, Any] | None] = {}
+        """The prepared statements of each configured connection; None if it leads to a pooler."""
         self.on_lost: Callable[[], None] = lambda: None
         """Called when a connection ends, because cached state may describe a different server."""
         self.on_new_server: Callable[[], None] = lambda: None
@@ -194,10 +199,12 @@ class Database:
         """Call `on_lost` when this connection ends."""
         connection.add_termination_listener(self._note_loss)
 
-    def _note_loss(self, _connection: Any) -> None:
+    def _note_loss(self, connection: Any) -> None:
+        self._sessions.pop(connection, None)
         self.on_lost()
 
     def _close_spare(self, connection: Any) -> None:
+        self._sessions.pop(connection, None)
         connection.remove_termination_listener(self._note_loss)
         connection.terminate()
 
@@ -218,6 +225,14 @@ class Database:
         if checked:
             await self._ensure()
         return await to_its_end(self._run("begin-write", procedure, slow=slow))
+
+    async def autocommit(self, procedure: Procedure[T]) -> T:
+        """Like `write`, but each query is prepared and commits by itself, unless there is a pooler.
+
+        After a lost connection, `procedure` is run again although a query may have committed.
+        """
+        await self._ensure()
+        return await to_its_end(self._run(_AUTOCOMMIT, procedure, slow=False))
 
     async def query_once(self, query: str, values: Mapping[str, object]) -> Sequence[Any]:
         """Run a query on the server's views, without a schema check or a retry."""
@@ -259,21 +274,42 @@ class Database:
 
     async def _transaction(self, begin: str, procedure: Procedure[T], timeout: timedelta) -> T:
         seconds = timeout.total_seconds() + 1
-        start = (
-            f"{self._begin(begin, timeout)}, {marker_sql(self.sql['mark-transaction'], seconds)}"
-        )
-        async with self._in_transaction(start, seconds) as connection:
+        async with self._connection(seconds) as connection:
+            if begin == _AUTOCOMMIT:
+                prepared = await _repeatable(self._prepared(connection, seconds))
+                if prepared is not None:
+                    tx = Transaction(connection, self.sql, self.now(), seconds, prepared)
+                    return await _repeatable(procedure(tx))
+                begin = "begin-write"
+            marker = marker_sql(self.sql["mark-transaction"], seconds)
+            start = f"{self._begin(begin, timeout)}, {marker}"
+            if self._sessions.get(connection) is not None:
+                start += "; " + self.sql[f"restore-for-{begin}"]
+            await _repeatable(connection.execute(start, timeout=seconds))
             result = await procedure(Transaction(connection, self.sql, self.now(), seconds))
             await connection.execute("commit", timeout=seconds)
             return result
 
+    async def _prepared(self, connection: Any, seconds: float) -> dict[str, Any] | None:
+        """Return the session's prepared statements, or None behind a pooler."""
+        if connection not in self._sessions:
+            tx = Transaction(connection, self.sql, None, seconds)
+            # In a transaction, or a pooler could separate the query's Parse from its Bind.
+            await tx.script("begin")
+            is_direct = await own_session.is_direct(tx)
+            if is_direct:
+                timeout = self.timeouts.statement
+                await own_session.configure(tx, timeout, lock_timeout=timeout / 2)
+            await tx.script("commit")
+            self._sessions[connection] = {} if is_direct else None
+        return self._sessions[connection]
+
     @asynccontextmanager
-    async def _in_transaction(self, begin: str, seconds: float) -> AsyncIterator[Any]:
-        """Yield a connection in a transaction; on any error, roll back or close the connection."""
+    async def _connection(self, seconds: float) -> AsyncIterator[Any]:
+        """Yield a connection of the pool; on any error, roll back or close it."""
         pool = self.require_open()
         async with self._acquire(pool) as connection:
             try:
-                await self._start(connection, begin, seconds)
                 yield connection
             except Exception as error:
                 if is_read_only(error):
@@ -296,17 +332,6 @@ class Database:
             yield connection
         finally:
             pool.release(connection)
-
-    async def _start(self, connection: Any, begin: str, seconds: float) -> None:
-        """Begin the transaction; raise `_NotBegun`, for a retry, if the connection is dead."""
-        try:
-            await connection.execute(begin, timeout=seconds)
-        except TimeoutError:
-            raise
-        except CLIENT_ERRORS as error:
-            if is_connection_lost(error):
-                raise _NotBegun(error) from error
-            raise
 
     def require_open(self) -> Pool:
         """Return the pool; raise StoreError unless it is open."""
@@ -350,11 +375,24 @@ class Database:
 
 
 class _NotBegun(Exception):
-    """Nothing was done: the connection was dead before the transaction began."""
+    """The connection was unusable, and the work may start again on another."""
 
     def __init__(self, cause: BaseException) -> None:
         super().__init__(str(cause))
         self.cause = cause
+
+
+async def _repeatable(work: Awaitable[T]) -> T:
+    """Await work that may be repeated; raise `_NotBegun` if it needs a new connection."""
+    try:
+        return await work
+    except TimeoutError:
+        raise
+    except CLIENT_ERRORS as error:
+        is_dead = is_connection_lost(error) and not is_read_only(error)
+        if is_dead or is_statement_outdated(error):
+            raise _NotBegun(error) from error
+        raise
 
 
 async def _connect(connecting: Awaitable[Any]) -> Any:

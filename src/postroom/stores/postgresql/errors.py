@@ -51,6 +51,11 @@ def is_read_only(error: BaseException) -> bool:
     return sqlstate(error) == _READ_ONLY
 
 
+def is_statement_outdated(error: BaseException) -> bool:
+    """Whether a prepared statement no longer fits a table that was altered."""
+    return isinstance(error, asyncpg.InvalidCachedStatementError)
+
+
 def is_lock_timeout(error: BaseException) -> bool:
     """Whether another transaction held a lock for too long."""
     return sqlstate(error) == _LOCK_NOT_AVAILABLE

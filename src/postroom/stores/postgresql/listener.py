@@ -2,8 +2,9 @@
 
 import asyncio
 import logging
+import math
 import time
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Awaitable, Callable
 from typing import Any
 
 from asyncpg import PostgresError
@@ -17,20 +18,24 @@ from postroom.stores.postgresql.read_connection import ReadConnection
 from postroom.stores.postgresql.transaction import Transaction
 from postroom.stores.wakeups import Wakeups
 
-IDLE_FLAG_TTL = 4.0
-"""Seconds for which a relay's idle flag is valid; writers notify while it is set."""
+FLAG_MICROS = 4_000_000
+"""Microseconds for which a relay's idle flag is valid; writers notify while it is set."""
 HEARTBEAT_INTERVAL = 1.0
 """Seconds between heartbeats on the listening connection."""
 NOTIFY_COOLDOWN = 0.01
-"""Seconds from a notification until the idle flag is set again.
-
-A burst of commits then shares one NOTIFY, which is expensive for the writer that sends it.
-"""
-BUSY_PERIOD = 0.25
-"""Seconds for which the idle flag stays clear while polls keep finding rows.
+"""Seconds between two polls under load, and from a notification until `wait` sets the flag."""
+BUSY_RATE = 350
+"""Puts a second from which the idle flag stays clear.
 
 Under load, polling is cheaper than notifications, for the writers too.
 """
+_RATE_WINDOW = 0.05
+"""The time constant of the rate's moving average, in seconds."""
+_FIRST_RECHECK = 0.002
+"""Seconds until the first poll for an uncommitted put; it doubles up to `HEARTBEAT_INTERVAL`."""
+POOLED_POLL = 0.1
+"""Seconds between two polls behind a pooler, for `_POOLED_ACTIVITY` seconds after a put."""
+_POOLED_ACTIVITY = 10.0
 REPLY_TIMEOUT = 2.0
 """Seconds to wait for a reply; a connection whose packets are dropped would hang forever."""
 _PROBES = 3
@@ -49,7 +54,7 @@ class Listener:
     """Receives notifications of commits on the read connection, or on its own while that is closed.
 
     It reconnects automatically. Notifications do not pass through a transaction pooler: there it
-    logs one warning, and `wait` only waits for the timeout.
+    logs one warning, and `wait` returns at short intervals while there are puts.
     """
 
     def __init__(self, database: Database, reader: ReadConnection) -> None:
@@ -60,8 +65,7 @@ class Listener:
         self._statement_lock = asyncio.Lock()
         """The reader's lock, if the connection is the reader's."""
         self._was_notified = False
-        self._set_flag: Callable[[], Awaitable[Sequence[Any]]] = _nothing
-        """Sets the idle flag, on the listening connection."""
+        self._prepared: dict[str, Any] = {}
         self._channel = ""
         self._wakeups = Wakeups()
         self._lock = asyncio.Lock()
@@ -70,10 +74,12 @@ class Listener:
         self._heartbeat_at = 0.0
         self._flag_cleared = False
         """Whether a writer cleared the idle flag; the relay must set it again and then read."""
-        self._found = False
-        """Whether a read since the last wait found rows."""
+        self._position: int | None = None
+        self._rate = 0.0
+        """Puts a second, as of `_put_at`."""
+        self._put_at = -math.inf
+        self._recheck_in = math.inf
         self._cooldown_until = 0.0
-        self._busy_until = 0.0
         self.pooled = False
         """Whether a pooler prevents notifications from arriving."""
         self._closed = False
@@ -85,29 +91,66 @@ class Listener:
 
         Returns immediately if a commit may have been missed, because writers notify only once they
         see the idle flag. The writer that notifies clears the flag, and the caller reads without
-        waiting for it to be set again. The next call sets it and returns for one more read; commits
-        after that read send a notification.
+        waiting for it to be set again. Unless that read has set it, the next call does, and returns
+        for one more read; commits after that read send a notification.
         """
-        found, self._found = self._found, False
-        async with self._wakeups.waiting(sleep) as waiter:
-            if self._flag_cleared and found and time.monotonic() < self._busy_until:
+        with self._wakeups.waiting(sleep) as waiter:
+            if self._flag_cleared and self._is_busy:
                 await waiter.wait(NOTIFY_COOLDOWN)
                 return self._result(WaitResult.POLL)
             while not (self._closed or waiter.is_done):
                 async with self._lock:
                     if not waiter.is_done and await self._missed():
                         self._wakeups.wake_all()
+                if (poll_in := self._next_poll()) < HEARTBEAT_INTERVAL:
+                    await waiter.wait(poll_in)
+                    return self._result(WaitResult.POLL)
                 heartbeat_in = self._heartbeat_at + HEARTBEAT_INTERVAL - time.monotonic()
                 await waiter.wait(heartbeat_in if heartbeat_in > 0 else HEARTBEAT_INTERVAL)
         return self._result(WaitResult.POLL if waiter.was_woken else WaitResult.TIMEOUT)
+
+    def _next_poll(self) -> float:
+        """Return the seconds after which a put may have committed without a notification."""
+        if self.pooled:
+            is_active = time.monotonic() < self._put_at + _POOLED_ACTIVITY
+            return POOLED_POLL if is_active else math.inf
+        seconds, self._recheck_in = self._recheck_in, 2 * self._recheck_in
+        return seconds
 
     def _result(self, unless_notified: WaitResult) -> WaitResult:
         was_notified, self._was_notified = self._was_notified, False
         return WaitResult.COMMIT if was_notified else unless_notified
 
-    def record_read(self, *, found: bool) -> None:
-        """Record whether a read found rows, to detect load."""
-        self._found = self._found or found
+    def delegate_flag(self, connection: Any) -> bool:
+        """Return whether the caller's next statement on this connection must set the idle flag."""
+        if connection is not self._connection or not self._flag_cleared or self._is_busy:
+            return False
+        self._flag_cleared = False
+        return True
+
+    def record_position(self, position: int) -> None:
+        """Record the highest seq in use, to detect load."""
+        puts = 0 if self._position is None else max(position - self._position, 0)
+        self._position = position
+        if puts:
+            # The limit keeps one large transaction from counting for long.
+            self._rate = min(self._current_rate + puts / _RATE_WINDOW, 2 * BUSY_RATE)
+            self._put_at = time.monotonic()
+
+    def record_gaps(self, *, new: bool, old: bool) -> None:
+        """Record whether seqs are in use without a visible row; such a put may not notify."""
+        if new:
+            self._recheck_in = _FIRST_RECHECK
+        elif not old:
+            self._recheck_in = math.inf
+
+    @property
+    def _current_rate(self) -> float:
+        return self._rate * math.exp((self._put_at - time.monotonic()) / _RATE_WINDOW)
+
+    @property
+    def _is_busy(self) -> bool:
+        return self._current_rate >= BUSY_RATE
 
     def close(self) -> None:
         """Close the connection permanently, and end every wait."""
@@ -152,10 +195,14 @@ class Listener:
 
     async def _renew_flag(self) -> bool:
         """Renew the idle flag; return whether it had lapsed or the connection failed."""
+        if self._connection is None:  # it has ended during the wait for the lock
+            return True
         self._heartbeat_at = time.monotonic()
+        sql = self._database.sql
+        tx = Transaction(self._connection, sql, None, REPLY_TIMEOUT, self._prepared)
         try:
             async with timeout_after(REPLY_TIMEOUT):
-                rows = await self._set_flag()
+                rows = await tx.rows("sleep", length=FLAG_MICROS)
         except CLIENT_ERRORS as error:
             self._note_failure(error)
             self._drop()
@@ -180,12 +227,6 @@ class Listener:
     async def _listen_on(self, connection: Any) -> bool:
         try:
             self.pooled = not await self._receives_notifications(connection)
-            if not self.pooled:
-                # Prepared, because it adds to the latency between a commit and the next read.
-                tx = Transaction(connection, self._database.sql, None, REPLY_TIMEOUT)
-                self._set_flag = await tx.prepare_with(
-                    "sleep", length=int(IDLE_FLAG_TTL * 1_000_000)
-                )
         except (StoreUnavailable, *CLIENT_ERRORS) as error:
             self._note_failure(error)
             connection.terminate()
@@ -200,6 +241,7 @@ class Listener:
             _log.warning(_POOLED, self._database.location)
             return False
         self._connection = connection
+        self._prepared = {}
         return True
 
     async def _receives_notifications(self, connection: Any) -> bool:
@@ -251,10 +293,8 @@ class Listener:
         if payload == _ECHO:
             self._echoed.set()
             return
-        now = time.monotonic()
         self._flag_cleared = self._was_notified = True
-        self._cooldown_until = now + NOTIFY_COOLDOWN
-        self._busy_until = now + BUSY_PERIOD
+        self._cooldown_until = time.monotonic() + NOTIFY_COOLDOWN
         self._wakeups.wake_all()
 
     def _ended(self, connection: Any) -> None:
@@ -270,8 +310,3 @@ class Listener:
     def _back_off(self) -> None:
         self._try_at = time.monotonic() + self._backoff
         self._backoff = min(self._backoff * 2, _MAX_BACKOFF)
-
-
-async def _nothing() -> Sequence[Any]:
-    """Do nothing; a placeholder until there is a connection."""
-    return ()

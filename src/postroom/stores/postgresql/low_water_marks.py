@@ -138,7 +138,8 @@ class Marks:
         self._candidate: Candidate | None = None
         self._confirmed: Candidate | None = None
         self._saw_rows = False
-        self._position = 0
+        self.position = 0
+        """The sequence's position at the last read."""
         self._propose_at = tick()
         self._list_holders_at = tick()
         self._keep_at = tick() + KEEP_EVERY
@@ -157,7 +158,7 @@ class Marks:
         `Seen.first` must be set even if that row did not fit in the batch. Rows in `skip` are ready
         but were excluded from the read.
         """
-        self._position = snapshot.position
+        self.position = snapshot.position
         if self._candidate is not None and self._candidate.is_visible_to(snapshot):
             # Keep it for lanes that other reads cover: later snapshots see at least as much.
             self._confirmed, self._candidate = self._candidate, None
@@ -184,7 +185,14 @@ class Marks:
     @property
     def wants_candidate(self) -> bool:
         """Whether marks could advance, and it is time to fetch a new candidate."""
-        return self._candidate is None and self._saw_rows and self._tick() >= self._propose_at
+        if self._candidate is not None or not self._saw_rows:
+            return False
+        # A read covers `lookback` seqs anyway, so a smaller step would save next to nothing.
+        return self._lag >= self.lookback and self._tick() >= self._propose_at
+
+    @property
+    def _lag(self) -> int:
+        return self.position - (0 if self._confirmed is None else self._confirmed.position)
 
     def propose(self, candidate: Candidate) -> None:
         """Set the candidate, which applies once a snapshot sees everything up to its position."""
@@ -199,8 +207,7 @@ class Marks:
         candidate = self._candidate
         if candidate is None or candidate.cleared_by is not None:
             return None
-        lag = self._position - (0 if self._confirmed is None else self._confirmed.position)
-        if lag < _WORTH_LISTING or self._tick() < self._list_holders_at:
+        if self._lag < _WORTH_LISTING or self._tick() < self._list_holders_at:
             return None
         self._list_holders_at = self._tick() + PROPOSE_EVERY
         return candidate

@@ -530,23 +530,33 @@ entry.seq = any (cast(:seqs as bigint[]))
     and entry.state || '' = 'ready' and entry.route || '' = :route
     and entry.lane = any (array(select number from fence));
 
+-- name: blocked-among
+-- Those of `:keys` that have blocking rows.
+select given.key from unnest(cast(:keys as text[])) as given (key) where {has-blocker};
+
+-- name: may-settle
+-- Held rows must be released in the transaction that settles their head.
+(cast(:can_release as boolean) or not exists (select from blocked));
+
 -- name: settle-gone
 with fence as materialized ({fence}),
+blocked as materialized ({blocked-among}),
 settled as (
-delete from postroom_outbox as entry where {ours}
-returning entry.seq, entry.key
+delete from postroom_outbox as entry where {ours} and {may-settle}
+returning entry.seq
 )
-{settled-rows};
+select array(select seq from settled), array(select key from blocked);
 
 -- name: settle-sent
 with fence as materialized ({fence}),
+blocked as materialized ({blocked-among}),
 settled as (
 update postroom_outbox as entry
 set state = 'sent', settled_at = (select {now}), error = null
-where {ours}
-returning entry.seq, entry.key
+where {ours} and {may-settle}
+returning entry.seq
 )
-{settled-rows};
+select array(select seq from settled), array(select key from blocked);
 
 -- name: settle-other
 with fence as materialized ({fence}),
@@ -568,7 +578,11 @@ set (state, blocks, attempts, error, due_at, settled_at) = (
 where {ours}
 returning entry.seq, case when not entry.blocks then entry.key end as key
 )
-{settled-rows};
+select array(select seq from settled), array(
+    select cast(given.key as text)
+    from (select distinct key from settled where key is not null) as given
+    where {has-blocker}
+);
 
 -- name: blocking
 blocker.blocks and blocker.key is not null;
@@ -576,18 +590,13 @@ blocker.blocks and blocker.key is not null;
 -- name: hash-of-blocker
 hashtextextended(blocker.key, 0);
 
--- name: settled-rows
--- The settled rows, and those of their keys that have blocking rows. Not EXISTS, which can become a
--- join for which the planner estimates a single blocking row.
-select array(select seq from settled), array(
-    select cast(gone.key as text)
-    from (select distinct key from settled where key is not null) as gone
-    where (
-        select true from postroom_outbox as blocker
-        where {blocking} and {hash-of-blocker} = hashtextextended(gone.key, 0)
-            and blocker.route || '' = :route and blocker.key = gone.key
-        limit 1
-    )
+-- name: has-blocker
+-- Not EXISTS, which can become a join for which the planner estimates a single blocking row.
+(
+    select true from postroom_outbox as blocker
+    where {blocking} and {hash-of-blocker} = hashtextextended(given.key, 0)
+        and blocker.route || '' = :route and blocker.key = given.key
+    limit 1
 );
 
 -- name: hold

@@ -1,15 +1,12 @@
 """Run the most frequent reads as prepared statements on a dedicated connection.
 
-It is used only without a pooler. Parsing, planning, BEGIN and COMMIT take half as long as executing
-the read for a full batch, and longer than executing it for the message or two that wake a relay. On
-this connection a read is a single round trip. The listener uses the same connection.
+It is used only without a pooler. The listener uses the same connection.
 """
 
 import asyncio
 import time
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
-from datetime import timedelta
 from typing import Any, TypeVar
 
 from asyncpg import InsufficientPrivilegeError
@@ -17,14 +14,13 @@ from asyncpg import InsufficientPrivilegeError
 from postroom._internal.tasks import timeout_after
 from postroom.connections.sqlstates import sqlstate
 from postroom.errors import StoreError
+from postroom.stores.postgresql import own_session
 from postroom.stores.postgresql.database import Database, Procedure
 from postroom.stores.postgresql.errors import CLIENT_ERRORS
-from postroom.stores.postgresql.stalled_sessions import marker_sql
 from postroom.stores.postgresql.transaction import Transaction
 
 T = TypeVar("T")
 
-QUERIES = ("read", "look", "marked-among", "new-rows", "pending")
 PAUSE = 10.0
 """Seconds between attempts to open the connection."""
 _OPEN_TIMEOUT = 5.0
@@ -32,7 +28,6 @@ _OPEN_TIMEOUT = 5.0
 _LOCK_TIMEOUT = 0.005
 """Seconds that a read waits for another; the pool would cost it about as much."""
 _CANCELLED = "57014"
-_MILLISECOND = timedelta(milliseconds=1)
 
 
 class ReadConnection:
@@ -80,10 +75,14 @@ class ReadConnection:
                 self.lock.release()
         return await self._database.read(procedure)
 
-    def _wrap(self, connection: Any, timeout: float, prepared: Mapping[str, Any]) -> Transaction:
+    def _wrap(
+        self, connection: Any, timeout: float, prepared: dict[str, Any] | None = None
+    ) -> Transaction:
         return Transaction(connection, self._database.sql, self._database.now(), timeout, prepared)
 
     async def _try_lock(self) -> bool:
+        if not self.lock.locked():
+            return await self.lock.acquire()
         try:
             async with timeout_after(_LOCK_TIMEOUT):
                 return await self.lock.acquire()
@@ -122,19 +121,16 @@ class ReadConnection:
 
     async def _prepare(self, connection: Any) -> None:
         try:
-            tx = self._wrap(connection, self._database.timeouts.statement.total_seconds(), {})
-            if await tx.value("backend") != connection.get_server_pid():
+            tx = self._wrap(connection, self._database.timeouts.statement.total_seconds())
+            if not await own_session.is_direct(tx):
                 # Behind a pooler, which will not change, so never try again.
                 self._closed = True
                 return
             pool_server = await self._database.read(lambda pooled: pooled.rows("identity"))
             if await tx.rows("identity") != pool_server:
                 return  # a standby or an old primary would show no new rows, and cause no error
-            await tx.rows(
-                "own-session", timeout=str(self._database.timeouts.statement // _MILLISECOND)
-            )
-            await tx.script(marker_sql(tx.sql["mark-session"], self._timeout))
-            self._statements = {query: await tx.prepare(query) for query in QUERIES}
+            await own_session.configure(tx, self._database.timeouts.statement)
+            self._statements = {}
             self._database.watch(connection)
             self._connection, connection = connection, None
         finally:

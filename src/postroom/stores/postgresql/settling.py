@@ -32,11 +32,26 @@ async def settle(
             continue
         ours, keys = await _settle(tx, owned, mine, keep=keep)
         done |= ours
-        if keys:
-            passed = [one.entry for one in mine if one.entry.seq in ours]
-            await release(tx, marks, owned, _behind(passed, keys), room=ROOM)
+        passed = (row.entry for row in mine if row.entry.seq in ours)
+        if keys and (blocked := _behind(passed, keys)):
+            await release(tx, marks, owned, blocked, room=ROOM)
     await require_commits(tx, [row for row in settled if row.entry.seq in done])
     return frozenset(done)
+
+
+def is_plain(settled: Sequence[Settled]) -> bool:
+    """Return whether these are published rows of one route, as `settle_plain` requires."""
+    route = settled[0].entry.route
+    return all(type(row.outcome) is Sent and row.entry.route == route for row in settled)
+
+
+async def settle_plain(
+    tx: Transaction, lanes: Sequence[Lane], settled: Sequence[Settled], *, keep: bool
+) -> frozenset[int] | None:
+    """Settle in one statement; return None, and change nothing, if a key has blocking rows."""
+    entries = [row.entry for row in settled]
+    seqs, blocked_keys = await _settle_sent(tx, lanes, entries, keep=keep, can_release=False)
+    return None if blocked_keys else frozenset(seqs)
 
 
 async def hold(tx: Transaction, lanes: Sequence[Lane], entries: Sequence[Entry]) -> int:
@@ -105,9 +120,27 @@ async def _settle(
         values = _which([one.entry for one in other]) | _changes(other)
         rows += await tx.rows("settle-other", **_fence(lanes), **values)
     if sent:
-        query = "settle-sent" if keep else "settle-gone"
-        rows += await tx.rows(query, **_fence(lanes), **_which(sent))
+        rows.append(await _settle_sent(tx, lanes, sent, keep=keep, can_release=True))
     return set().union(*(seqs for seqs, _ in rows)), set().union(*(keys for _, keys in rows))
+
+
+async def _settle_sent(
+    tx: Transaction,
+    lanes: Sequence[Lane],
+    entries: Sequence[Entry],
+    *,
+    keep: bool,
+    can_release: bool,
+) -> tuple[list[int], list[str]]:
+    keys = {entry.message.key for entry in entries} - {None}
+    ((seqs, blocked_keys),) = await tx.rows(
+        "settle-sent" if keep else "settle-gone",
+        keys=list(keys),
+        can_release=can_release,
+        **_fence(lanes),
+        **_which(entries),
+    )
+    return seqs, blocked_keys
 
 
 def _changes(settled: Sequence[Settled]) -> dict[str, object]:

@@ -130,6 +130,9 @@ class PoolShare(Database):
         async with self._slow if slow else nullcontext():
             return await super()._run(begin, procedure, slow=slow)
 
+    async def _prepared(self, connection: Any, seconds: float) -> None:
+        """Keep no statements: each connection would hold those of every outbox."""
+
     @asynccontextmanager
     async def _acquire(self, pool: Pool) -> AsyncIterator[Any]:
         async with self._slots, self._shared.turn(), super()._acquire(pool) as connection:

@@ -36,7 +36,7 @@ from postroom.stores.postgresql.database import Database, Patience
 from postroom.stores.postgresql.dialect import PostgresqlDialect
 from postroom.stores.postgresql.drift import find_drift, order_problems
 from postroom.stores.postgresql.home import tolerate_unreadable_home
-from postroom.stores.postgresql.listener import Listener
+from postroom.stores.postgresql.listener import FLAG_MICROS, Listener
 from postroom.stores.postgresql.low_water_marks import LOOKBACK, Marks
 from postroom.stores.postgresql.names import Names, migrations, queries
 from postroom.stores.postgresql.pending import PendingSearch
@@ -367,6 +367,9 @@ class PostgresqlStore(ServerStore):
             await self._database.stalled_sessions.end((self._reader or self._database).query_once)
         return lanes
 
+    async def _extend(self, extend: Callable[[Transaction], Awaitable[T]]) -> T:
+        return await self._database.autocommit(extend)
+
     async def give(self, lanes: Sequence[Lane]) -> None:
         """Give up these lanes; any that the relay no longer owns are left unchanged."""
         await self._keep_marks(lanes)
@@ -406,7 +409,7 @@ class PostgresqlStore(ServerStore):
             entries = await self._database.read(read) or []
         await self._advance_candidate()
         if self._listener is not None:
-            self._listener.record_read(found=bool(entries))
+            self._listener.record_position(self._marks.position)
         return entries
 
     async def settle(
@@ -416,6 +419,10 @@ class PostgresqlStore(ServerStore):
         used = used_lanes(lanes, (one.entry for one in settled))
         if not used:
             return frozenset()
+        if settling.is_plain(settled):
+            plain = partial(settling.settle_plain, lanes=used, settled=settled, keep=keep)
+            if (seqs := await self._database.autocommit(plain)) is not None:
+                return seqs
 
         async def settle(tx: Transaction) -> frozenset[int]:
             done = await settling.settle(tx, self._marks, used, settled, keep=keep)
@@ -497,8 +504,18 @@ class PostgresqlStore(ServerStore):
         """Return the rows of the next `count` seqs and of `seqs`, and the highest seq in use."""
         rows, highest = await super().new_rows(after=after, count=count, seqs=seqs)
         if self._listener is not None:
-            self._listener.record_read(found=bool(rows))
+            above = sum(row.seq > after for row in rows)
+            self._listener.record_position(highest)
+            self._listener.record_gaps(
+                new=above < highest - after, old=len(rows) - above < len(seqs)
+            )
         return rows, highest
+
+    async def _list_new_rows(self, tx: Any, values: Mapping[str, object]) -> Sequence[Any]:
+        if self._listener is not None and self._listener.delegate_flag(tx.connection):
+            rows: Sequence[Any] = await tx.rows("sleep-and-new-rows", length=FLAG_MICROS, **values)
+            return rows
+        return await super()._list_new_rows(tx, values)
 
     async def pending_work(self, lanes: Sequence[Lane]) -> PendingWork:
         """Return the work in these lanes; runs one statement."""
@@ -511,7 +528,7 @@ class PostgresqlStore(ServerStore):
 
     async def _advance_candidate(self) -> None:
         if self._marks.wants_candidate:
-            self._marks.propose(await self._database.write(reading.position))
+            self._marks.propose(await self._database.autocommit(reading.position))
             return
         candidate = self._marks.take_overdue_candidate()
         if candidate is not None:

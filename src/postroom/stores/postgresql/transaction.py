@@ -1,8 +1,7 @@
 """Run named queries on an asyncpg connection."""
 
-from collections.abc import Awaitable, Callable, Mapping, Sequence
-from dataclasses import dataclass, field
-from functools import partial
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass
 from typing import Any
 
 from postroom.connections.paramstyle import translate
@@ -20,22 +19,30 @@ class Transaction:
     """The time from an injected clock in microseconds, or None to use the database's clock."""
     timeout: float
     """The timeout for one query, in seconds."""
-    prepared: Mapping[str, Any] = field(default_factory=dict)
-    """The statements prepared on this connection, by query name."""
+    prepared: dict[str, Any] | None = None
+    """The session's prepared statements by query name; None unless it may keep them."""
     single_writer = False
 
     async def rows(self, query: str, **values: object) -> Sequence[Any]:
         """Return the rows of the named query."""
-        if (statement := self.prepared.get(query)) is not None:
-            _, given = self._bound(self.sql[query], values)
-            rows: Sequence[Any] = await statement.fetch(*given, timeout=self.timeout)
-            return rows
-        return await self.fetch(self.sql[query], values)
+        return await self._rows(query, values)
 
     async def value(self, query: str, **values: object) -> Any:
         """Return the first column of the first row of the named query, or None."""
-        rows = await self.fetch(self.sql[query], values)
+        rows = await self._rows(query, values)
         return rows[0][0] if rows else None
+
+    async def _rows(self, query: str, values: Mapping[str, object]) -> Sequence[Any]:
+        if self.prepared is None:
+            return await self.fetch(self.sql[query], values)
+        text, given = self._bound(self.sql[query], values)
+        if query not in self.prepared:
+            # Named, because the next statement would replace an unnamed one.
+            self.prepared[query] = await self.connection.prepare(
+                text, name=f"postroom_{query}", timeout=self.timeout
+            )
+        rows: Sequence[Any] = await self.prepared[query].fetch(*given, timeout=self.timeout)
+        return rows
 
     async def change(self, query: str, **values: object) -> int:
         """Run the named statement; return how many rows it affected."""
@@ -50,25 +57,6 @@ class Transaction:
     async def insert(self, query: str, **values: object) -> int:
         """Run the named INSERT, which returns the generated key."""
         return int(await self.value(query, **values))
-
-    async def prepare(self, query: str) -> Any:
-        """Prepare the named query and return the statement; the session must not be shared."""
-        text, _ = translate(self.sql[query], "numeric_dollar")
-        # Named, because the next statement would replace an unnamed one.
-        name = f"postroom_{query}"
-        statement = await self.connection.prepare(text, name=name, timeout=self.timeout)
-        # After preparing, asyncpg leaves the transaction open and the tables locked until the next
-        # statement, which may come only after a long broker outage.
-        await self.script("select")
-        return statement
-
-    async def prepare_with(
-        self, query: str, **values: object
-    ) -> Callable[[], Awaitable[Sequence[Any]]]:
-        """Prepare the named query; return a function that runs it with these values."""
-        statement = await self.prepare(query)
-        _, given = self._bound(self.sql[query], values)
-        return partial(statement.fetch, *given, timeout=self.timeout)
 
     async def fetch(self, sql: str, values: Mapping[str, object]) -> Sequence[Any]:
         """Return the rows of a query given as SQL text."""

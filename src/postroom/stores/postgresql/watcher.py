@@ -138,7 +138,7 @@ class Watch:
 
     async def wait(self, sleep: Callable[[], Awaitable[None]]) -> WaitResult:
         """Return when there was a put since this task's last call, or `sleep` ends."""
-        async with self._wakeups.waiting(sleep) as waiter:
+        with self._wakeups.waiting(sleep) as waiter:
             if not (waiter.is_done or self.active):
                 await self._register()
             await waiter.wait()

@@ -196,7 +196,7 @@ class SqlStore(SqlWriter):
         relays = {request.relay for request in requests}
         results = None
         if relays <= self._registered_relays:
-            results = await self._renew(partial(leases.extend, requests=requests))
+            results = await self._extend(partial(leases.extend, requests=requests))
         if results is None:
             results = await self._renew(partial(leases.renew, requests=requests))
             self._registered_relays.update(relays)
@@ -215,9 +215,12 @@ class SqlStore(SqlWriter):
     ) -> tuple[Sequence[NewRow], int]:
         """Return the rows of the next `count` seqs and of `seqs`, and the highest seq in use."""
         values = {"after": after, "last": after + count, "seqs": list(seqs) or [0]}
-        rows = await self._query_once(lambda tx: tx.rows("new-rows", **values))
+        rows = await self._query_once(lambda tx: self._list_new_rows(tx, values))
         (highest,) = [seq for seq, route, *_ in rows if route is None]
         return [NewRow(*row) for row in rows if row[1] is not None], int(highest)
+
+    async def _list_new_rows(self, tx: Transaction, values: Mapping[str, object]) -> Sequence[Any]:
+        return await tx.rows("new-rows", **values)
 
     async def _rows(self, query: str, *, admin: bool = False, **values: object) -> Sequence[Any]:
         """Run the named query in a read transaction of its own."""
@@ -256,6 +259,10 @@ class SqlStore(SqlWriter):
     async def _renew(self, renew: Procedure[T]) -> T:
         """Run a lease renewal; a subclass that keeps state about its lanes overrides this."""
         return await self._dialect.write(renew)
+
+    async def _extend(self, extend: Procedure[T]) -> T:
+        """Run a renewal that changes no lane; a subclass may do without a transaction."""
+        return await self._renew(extend)
 
     # Methods for operators. Queries and dry runs take no write lock.
 

@@ -113,7 +113,7 @@ class File:
         ignores those, so it decides.
         """
         watcher = self._opened(self._watcher)
-        async with self._wakeups.waiting(sleep) as waiter:
+        with self._wakeups.waiting(sleep) as waiter:
             await watcher.begin()
             while self._watcher is watcher:
                 version = await self._version()
@@ -122,7 +122,7 @@ class File:
                     self._wakeups.wake_all()
                 if waiter.is_done:
                     return
-                await watcher.commit_or(*waiter.futures)
+                await watcher.commit_or(waiter.ended)
 
     async def _version(self) -> int:
         return await self.run(
