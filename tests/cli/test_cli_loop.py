@@ -1,4 +1,4 @@
-"""Which event loop `postroom consume` gives to handlers."""
+"""Which event loop the workers use."""
 
 import asyncio
 import sys
@@ -6,6 +6,7 @@ from textwrap import dedent
 
 import pytest
 
+from postroom.cli.commands import workers
 from postroom.cli.event_loop import Loop, loop_factory
 from postroom.cli.exit_codes import CommandFailed
 
@@ -38,6 +39,20 @@ def test_handlers_run_on_the_chosen_loop(shop, flags, loop):
 
     assert process.returncode == 0, err
     assert out.startswith(loop)
+
+
+@pytest.mark.parametrize(("flags", "loop"), [((), "uvloop"), (("--loop", "asyncio"), "asyncio")])
+def test_a_relay_runs_on_the_chosen_loop(shop, monkeypatch, flags, loop):
+    loops, relay_outbox = [], workers.relay_outbox
+
+    def recording(*args, **options):
+        loops.append(type(asyncio.get_running_loop()).__module__.partition(".")[0])
+        return relay_outbox(*args, **options)
+
+    monkeypatch.setattr(workers, "relay_outbox", recording)
+
+    assert shop.cli("relay", "--once", *flags).code == 0
+    assert loops == [loop]
 
 
 def test_a_library_that_patches_asyncio_keeps_it(monkeypatch):

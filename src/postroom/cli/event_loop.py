@@ -1,4 +1,4 @@
-"""Choose the event loop of `postroom consume`."""
+"""Choose the event loop of `postroom run`, `consume` and `relay`."""
 
 import asyncio
 import sys

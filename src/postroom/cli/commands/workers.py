@@ -204,6 +204,7 @@ def relay(
         str | None, typer.Option("--name", help="The prefix of its name; a random suffix is added.")
     ] = None,
     health: HealthAddress = None,
+    loop: EventLoop = Loop.AUTO,
     as_json: Json = False,
 ) -> None:
     """Publish the outbox until SIGTERM or Ctrl-C; then exit with 0.
@@ -215,6 +216,7 @@ def relay(
         raise InvalidUsage("--once and --until-empty exclude each other")
     until, counter = RunUntil(timeout, until_empty=until_empty), EventCounter()
     continuous = not (once or until_empty)
+    factory = _relay_loop(context, loop)
 
     async def relay_one(postroom: Postroom) -> Summary:
         return await relay_outbox(postroom, until, name, once=once, until_empty=until_empty)
@@ -233,7 +235,7 @@ def relay(
         return with_outboxes(relay_counts(counter), results, "waiting"), results
 
     with raised_gc_threshold():
-        done, results = run(work())
+        done, results = run(work(), factory)
     finish(done, results, as_json=as_json)
 
 
@@ -345,6 +347,13 @@ def _supervise_if_possible(
             eprint("warning: a supervised worker cannot start, so this process runs the handlers")
             launcher.restart()
         raise
+
+
+def _relay_loop(context: typer.Context, loop: Loop) -> LoopFactory | None:
+    global_options(context)  # imports the application, which may choose a loop
+    if sys.platform == "win32" and loop is Loop.AUTO:
+        return for_databases()
+    return loop_factory(loop)
 
 
 def _handlers_loop(context: typer.Context, loop: Loop) -> LoopFactory | None:
