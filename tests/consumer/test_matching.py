@@ -3,6 +3,7 @@
 import logging
 from contextlib import asynccontextmanager
 from dataclasses import dataclass, replace
+from datetime import timedelta
 
 import pytest
 
@@ -16,6 +17,7 @@ from postroom.consumer.receiving.checks import unsupported_names
 from postroom.consumer.receiving.identifier import Identifier
 from postroom.errors import SettingsError, UnknownType
 from postroom.message import State
+from postroom.retry import Backoff, RetryPolicy
 from postroom.store import Query, inbox_route
 from tests.support.protobuf import protobuf_class
 from tests.support.waiting import until
@@ -211,14 +213,20 @@ def refund(event_id):
 
 @pytest.mark.parametrize("key_from", [None, ids.body("order_id")], ids=["own key", "key_from"])
 async def test_a_protobuf_type_waits_for_its_own_class(shop, key_from):
-    shop.deploy(key_from=key_from, **RULES).on(Placed)
+    # The duplicate is dropped only at its next retry, which is 30 seconds later by default.
+    soon = timedelta(milliseconds=200)
+    options = {
+        "key_from": key_from,
+        "retry": RetryPolicy(backoff=Backoff(initial=soon, maximum=soon)),
+    }
+    shop.deploy(**options, **RULES).on(Placed)
 
     async with shop.running(refund("e-1"), refund("e-2"), refund("e-1")):
         rows = await shop.stored()
     assert len(rows) == 3
     assert State.DEAD not in {row.state for row in rows}
 
-    shop.deploy(key_from=key_from, **RULES).on("refunded", into=Refunded)
+    shop.deploy(**options, **RULES).on("refunded", into=Refunded)
     async with shop.running():
         await until(lambda: len(shop.handled) == 2 and shop.count(events.Duplicate) == 1)
 
