@@ -287,7 +287,7 @@ async def test_kafka_warns_when_a_failing_key_stops_its_partition(kafka, caplog)
         return [text for text in texts if "stopped for all keys" in text]
 
     async with kafka.running():
-        (warning,) = await until(warnings, within=20)
+        (warning,) = await until(warnings)
 
     assert f"partition 0 of {kafka.topic}" in warning
     assert 'mode="direct"' in warning

@@ -9,7 +9,9 @@ import pytest
 
 from postroom import events
 from postroom.brokers.memory.subscription import MemoryDelivery
+from postroom.consumer.receiving import held
 from tests.consumer.conftest import SHORT, OrderPlaced
+from tests.support.waiting import until
 
 OPTIONS = {
     "errors": {LookupError: "pause"},
@@ -54,12 +56,20 @@ async def test_a_lasting_pause_returns_a_message_once(simple, counts):
     assert any("near a delivery limit" in getattr(e, "problem", "") for e in simple.events)
 
 
-async def test_a_worker_without_a_peer_returns_nothing(simple, counts):
+async def test_a_worker_without_a_peer_returns_nothing(simple, counts, monkeypatch):
+    # A worker that reads no heartbeat within a third of its lease assumes a peer.
+    monkeypatch.setattr(held, "timeout_after", lambda _seconds: asyncio.timeout(None))
     simple.invoke = fail
-    await simple.publish(OrderPlaced("ann", 1))
 
-    await simple.consume(
-        simple.consumer(**OPTIONS), until=lambda: simple.count(events.ConsumerPaused) > 25
+    async def publish_after_first_heartbeat():
+        await until(simple.store.workers)
+        await simple.publish(OrderPlaced("ann", 1))
+
+    await asyncio.gather(
+        publish_after_first_heartbeat(),
+        simple.consume(
+            simple.consumer(**OPTIONS), until=lambda: simple.count(events.ConsumerPaused) > 25
+        ),
     )
 
     assert counts == [1]

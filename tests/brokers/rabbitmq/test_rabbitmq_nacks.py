@@ -15,6 +15,7 @@ from urllib.parse import urlsplit
 import pytest
 from pamqp import commands
 
+from postroom.brokers.rabbitmq import nacks
 from postroom.errors import BrokerUnavailable, OutcomeUnknown, RefusedForNow
 from postroom.lab.brokers.rabbitmq.cluster import RabbitmqCluster
 from tests.brokers.rabbitmq.fixtures import TOPIC, clients, do, exchange, message, outcome
@@ -64,10 +65,11 @@ async def broker(rabbit, exchange):
 
 
 @pytest.fixture
-async def end_failover_time(monkeypatch):
+def end_failover_time(monkeypatch):
     """Ends the time after an interruption in which every nack is an outage."""
-    monkeypatch.setattr(FAILOVER_SECONDS, 0.5)
-    return lambda: asyncio.sleep(0.5)
+    now = nacks._now
+    monkeypatch.setattr(FAILOVER_SECONDS, 300)
+    return lambda: monkeypatch.setattr(nacks, "_now", lambda: now() + 300)
 
 
 @pytest.mark.parametrize("timed_out", [True, False])
@@ -79,7 +81,7 @@ async def test_nacks_that_begin_with_an_interruption_count_nothing_until_a_confi
     await interrupt(broker, timed_out=timed_out)
 
     results = [await publish(broker)]
-    await end_failover_time()
+    end_failover_time()
     results += [await publish(broker), await publish(broker, "rare")]
 
     assert all(results)
@@ -102,7 +104,7 @@ async def test_a_queue_that_is_full_around_an_interruption_counts_attempts(
 
     await publish(broker)
     await publish(broker)
-    await end_failover_time()
+    end_failover_time()
 
     assert counts_attempt(await publish(broker))
 
