@@ -243,3 +243,22 @@ async def test_engine_options_reach_the_pool_and_the_client(postgresql_url):
 def test_wrong_engine_options_are_named(options):
     with pytest.raises(SettingsError, match="engine_options"):
         Postroom.from_url("sqlite:///shop.db", engine_options=options)
+
+
+async def test_an_async_transaction_ends_in_one_task(tmp_path):
+    tasks = []
+
+    def create_task(loop, coroutine, **options):
+        tasks.append(asyncio.Task(coroutine, loop=loop, **options))
+        return tasks[-1]
+
+    app = Postroom.from_url(f"sqlite+aiosqlite:///{tmp_path}/shop.db")
+    async with app.begin() as session:
+        await session.execute(text("create table orders (id int)"))
+        session.info["closed"] = False
+        session.sync_session.close = lambda: session.info.update(closed=True)
+        asyncio.get_running_loop().set_task_factory(create_task)
+    asyncio.get_running_loop().set_task_factory(None)
+
+    assert len(tasks) == 1
+    assert session.info["closed"]

@@ -12,7 +12,7 @@ import logging
 import sys
 from collections.abc import Iterable, Iterator, Sequence
 from contextlib import suppress
-from functools import lru_cache, partial
+from functools import partial
 from itertools import dropwhile, takewhile
 from types import FrameType
 from typing import Any, NamedTuple
@@ -23,6 +23,7 @@ from sqlalchemy.orm import Session, SessionTransaction
 from sqlalchemy.util.concurrency import await_only, in_greenlet
 
 from postroom._internal.captures import Capture, LatePut, captures
+from postroom.connections.await_check import is_sqlalchemy
 from postroom.connections.detect import unwrapped
 from postroom.connections.sqlalchemy_sessions import connections_of, sync_target
 from postroom.message import Message
@@ -99,8 +100,7 @@ def note_put(session: Session, store: object, messages: Iterable[Message]) -> No
 def note_write(connection: object, store: object, messages: Iterable[Message]) -> None:
     """The same for a put that has written its rows, with any client."""
     connection = unwrapped(connection)
-    client: type = type(connection)
-    if not _is_sqlalchemy(client):
+    if not is_sqlalchemy(connection):
         return
     target = sync_target(connection)
     if isinstance(target, Connection):
@@ -128,16 +128,13 @@ def watch_commits(engine: Engine) -> None:
 
 
 def _commit(dialect: Any, dbapi_connection: Any) -> None:
-    with suppress(TypeError):  # a caller may pass the driver's own connection
+    try:
         reference = _committed.setdefault(dbapi_connection, None)
-        if reference is not None and (watch := reference()) is not None:
-            watch.forget()
+    except TypeError:  # a caller may pass the driver's own connection
+        reference = None
+    if reference is not None and (watch := reference()) is not None:
+        watch.forget()
     type(dialect).do_commit(dialect, dbapi_connection)
-
-
-@lru_cache(maxsize=64)
-def _is_sqlalchemy(client: type) -> bool:
-    return any(base.__module__.startswith("sqlalchemy.") for base in client.__mro__)
 
 
 def _has_committed(target: Session | Connection) -> bool:

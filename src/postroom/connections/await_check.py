@@ -11,7 +11,7 @@ import threading
 from collections.abc import Callable, Coroutine, Iterable
 from contextlib import suppress
 from contextvars import Context, ContextVar, Token
-from functools import update_wrapper
+from functools import lru_cache, update_wrapper
 from types import FunctionType, MethodType
 from typing import Any, NamedTuple, Self, TypeVar, cast
 
@@ -208,7 +208,13 @@ def _in_greenlet() -> bool:
 
 def is_sqlalchemy(connection: object) -> bool:
     """Return whether it is a session or connection of SQLAlchemy, without importing that."""
-    return any(base.__module__.startswith("sqlalchemy.") for base in type(connection).__mro__)
+    cls: type = type(connection)
+    return _is_sqlalchemy_class(cls)
+
+
+@lru_cache(maxsize=64)
+def _is_sqlalchemy_class(cls: type) -> bool:
+    return any(base.__module__.startswith("sqlalchemy.") for base in cls.__mro__)
 
 
 def running_task_or_thread() -> object:

@@ -144,9 +144,10 @@ def _last_commit_listener(session: Session) -> object:
 
 def has_commit_listener(session: Any) -> bool:
     """Return whether the application listens to the session's `before_commit`."""
-    listeners = sync_target(session).dispatch.before_commit
-    modules = (str(getattr(listener, "__module__", "")) for listener in listeners)
-    return any(not module.startswith("postroom.") for module in modules)
+    for listener in sync_target(session).dispatch.before_commit:
+        if not str(getattr(listener, "__module__", "")).startswith("postroom."):
+            return True
+    return False
 
 
 def joined_before(session: Session) -> Connection | None:

@@ -4,7 +4,7 @@ import logging
 import sys
 from collections.abc import Callable
 from functools import partial
-from typing import Any, Unpack
+from typing import Any, Unpack, cast
 from weakref import ref
 
 from sqlalchemy import Connection, event
@@ -68,14 +68,14 @@ class AppSessionOutbox(SessionOutbox):
 
     def _writer(self, session: Session) -> SessionOutbox:
         """Return the outbox with the session's queue: two queues would reorder a key."""
-        url = getattr(self._store, "url", None)
         for key in session.info:
-            if isinstance(key, SessionOutbox) and getattr(key._store, "url", None) == url:
-                return key
+            if key is self or (isinstance(key, SessionOutbox) and _url(key) == _url(self)):
+                return cast("SessionOutbox", key)
         return self
 
     def _follow(self, session: Session, root: SessionTransaction) -> None:
-        for connection in connections_of(session):
+        connections = connections_of(session)
+        for connection in connections:
             try:
                 require_transaction(connection, self._driver)
             except PutRefused:
@@ -88,13 +88,17 @@ class AppSessionOutbox(SessionOutbox):
             # In a commit's own listeners and flush, it is too late to wait for the commit.
             running = getattr(getattr(root, "_current_fn", None), "__name__", "")
             pending.writing = running in {"commit", "prepare", "_prepare_impl"}
-        for connection in connections_of(session):
+        for connection in connections:
             _on_begin(session, root, connection)
 
     def _ended(self, session: Session, transaction: SessionTransaction) -> None:
         if transaction.parent is None and sys.exception() is None and not logs_late_puts(session):
             _warn_if_unwritten(self._pending(session))
         super()._ended(session, transaction)
+
+
+def _url(outbox: SessionOutbox) -> object:
+    return getattr(outbox._store, "url", None)
 
 
 class _ExpectingCommit(PendingMessages):

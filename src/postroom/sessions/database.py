@@ -4,7 +4,7 @@ import sqlite3
 import sys
 from collections.abc import AsyncIterator, Iterator, Mapping
 from contextlib import asynccontextmanager, contextmanager, suppress
-from functools import cached_property
+from functools import cache, cached_property
 from importlib import import_module
 from importlib.util import find_spec
 from typing import Any
@@ -152,8 +152,21 @@ class Database:
         if isinstance(source, AsyncEngine):
             module = sqlmodel and import_module("sqlmodel.ext.asyncio.session")
             cls = module.AsyncSession if module else AsyncSession
-            return async_sessionmaker(source, class_=cls, expire_on_commit=False)
+            return async_sessionmaker(source, class_=_for_begin(cls), expire_on_commit=False)
         return source
+
+
+@cache
+def _for_begin(cls: type[AsyncSession]) -> type[AsyncSession]:
+    """Return a subclass for `async_sessionmaker.begin`, whose exit has a shielded task already."""
+
+    async def close(session: AsyncSession, *_: object) -> None:
+        if session.in_transaction():
+            await session.close()
+        else:
+            session.sync_session.close()  # needs no I/O, and so no greenlet
+
+    return type(cls.__name__, (cls,), {"__aexit__": close})
 
 
 @contextmanager

@@ -427,7 +427,7 @@ class SessionOutbox:
     def _write(self, session: Session, pending: PendingMessages) -> None:
         """Write the queued messages, after the session's flushed changes."""
         root = session.get_transaction()
-        if root is not None:
+        if root is not None and self._collectors:
             self._pull(session, pending, root)
         pending.writing = True
         self._insert(session, pending)

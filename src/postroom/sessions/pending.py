@@ -87,6 +87,8 @@ class PendingMessages:
 
     def unwritten(self) -> list[PendingMessage]:
         """Return the unwritten messages, in order."""
+        if not self._items:  # as after each commit
+            return []
         return [item for item in self._items if item.written_in is None]
 
     def promote(self, savepoint: SessionTransaction) -> None:
@@ -98,8 +100,9 @@ class PendingMessages:
 
     def undo(self, transaction: SessionTransaction) -> None:
         """Withdraw the messages of a transaction or savepoint that is rolled back."""
-        undone = self._of(transaction)
-        self._undone += undone
+        if not self._items:
+            return
+        self._undone += self._of(transaction)
         self._items = [item for item in self._items if item.owner is not transaction]
         self._move_rows(transaction, None)
 
