@@ -398,7 +398,7 @@ BUGS = {
     ),
     "transactions-pass-to-another-server": Bug(
         "consumer/transactions/server_fence.py",
-        "if connection not in trusted:",
+        "if not self._was_checked(connection, within=_TRUST_SECONDS):",
         "if False:",
         "reordered",
         seed=21,

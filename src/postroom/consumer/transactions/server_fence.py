@@ -9,6 +9,7 @@ import math
 import time
 from collections.abc import Awaitable, Callable
 
+from postroom._internal.cache import BoundedCache
 from postroom._internal.observers import Observers
 from postroom._internal.store_extensions import MarksOnServer
 from postroom.abilities.failover import (
@@ -66,8 +67,8 @@ class ServerFence(ServerWatch):
         self._has_started = False
         self._can_read_inbox = False
         self._marking_store = self._store if isinstance(self._store, MarksOnServer) else None
-        self._trusted: set[object] = set()
-        self._trusted_until = 0.0
+        self._checked_at = BoundedCache[object, float]()
+        """By server and connection; an evicted one is checked again."""
 
     async def start(self) -> None:
         """Learn the server before the first read of stored messages; later calls do nothing."""
@@ -106,16 +107,12 @@ class ServerFence(ServerWatch):
     def note_refusal(self, error: OtherServerError | CommitsLostError) -> None:
         """Make the next `check` open a new connection."""
         self._is_in_doubt = True
-        self._trusted_until = 0.0
+        self._checked_at = BoundedCache()
         if isinstance(error, CommitsLostError):
             self._has_lost_commits = True
 
-    def _trusted_connections(self) -> set[object]:
-        now = time.monotonic()
-        if now > self._trusted_until:
-            self._trusted = set()
-            self._trusted_until = now + _TRUST_SECONDS
-        return self._trusted
+    def _was_checked(self, connection: object, *, within: float) -> bool:
+        return time.monotonic() - self._checked_at.get(connection, -math.inf) < within
 
     async def mark(
         self,
@@ -128,14 +125,15 @@ class ServerFence(ServerWatch):
         if not self.is_enforced or server is None or self._marking_store is None:
             return await insert(mark)
         connection = server, connection_ids(joined)
-        if connection in self._trusted_connections():
+        # Early, so that the trust does not end while the statement runs.
+        if self._was_checked(connection, within=_TRUST_SECONDS / 2):
             return await insert(mark)
         checked = self._marking_store.mark_on_server(mark, server)
         guard = None if checked is None else await insert(checked)
         if guard is None:
             # Only the plain form tells a duplicate from another server, which `require` refuses.
             return await insert(mark)
-        self._trusted_connections().add(connection)
+        self._checked_at[connection] = time.monotonic()
         return guard
 
     async def require(self, joined: JoinedTransaction) -> None:
@@ -145,11 +143,10 @@ class ServerFence(ServerWatch):
         """
         if not self.is_enforced or self.server is None:
             return
-        trusted = self._trusted_connections()
         connection = self.server, connection_ids(joined)
-        if connection not in trusted:
+        if not self._was_checked(connection, within=_TRUST_SECONDS):
             await self.require_server(joined)
-            trusted.add(connection)
+            self._checked_at[connection] = time.monotonic()
         pause = self._pause.current
         if pause is not None and pause.actor == PAUSE_ACTOR:
             # Storing a delivery would also put it ahead of the lost messages.
