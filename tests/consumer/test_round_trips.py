@@ -1,13 +1,16 @@
-"""On PostgreSQL, the checks of the transaction and of the server need no query."""
+"""On PostgreSQL, the checks around a handler need no query of their own."""
 
 import math
 from collections import defaultdict
 from dataclasses import replace
+from types import SimpleNamespace
+from unittest.mock import AsyncMock
 
 import pytest
 
 from postroom import events
 from postroom.connections.transaction import JoinedTransaction
+from postroom.consumer.attempts import cancellations
 from postroom.consumer.transactions import server_fence
 from postroom.stores.postgresql import PostgresqlStore
 from tests.consumer.conftest import OrderPlaced
@@ -74,3 +77,22 @@ def test_a_mark_with_other_sql_is_not_replaced():
     mark = replace(store.mark("billing", "1"), sql="insert into own_inbox values (:message_id)")
 
     assert store.mark_on_server(mark, "a server") is None
+
+
+@pytest.mark.parametrize("server", SERVERS[:1])
+async def test_a_message_leaves_the_read_of_cancellations_to_the_next_tick(server, monkeypatch):
+    clock = SimpleNamespace(monotonic=lambda: 0.0)
+    reads = AsyncMock(return_value={})
+
+    async def read_and_be_late(watcher):
+        await watcher.refresh(0)
+        clock.monotonic = lambda: 1.1
+        await billing.publish(OrderPlaced("ann", 1))
+
+    monkeypatch.setattr(cancellations, "time", clock)
+    monkeypatch.setattr(cancellations.Cancellations, "watch", read_and_be_late)
+    monkeypatch.setattr(PostgresqlStore, "cancellations", reads)
+    async with postgresql_billing("psycopg", server) as billing:
+        await billing.consume(billing.consumer(), until=billing.done(1))
+
+    assert reads.await_count == 1

@@ -144,7 +144,8 @@ class Attempts:
             return waiting
         # Another worker may just have ended it, or a replay may have cleared its cancellation.
         is_doubtful = was_locked or attempt.is_recovered or self._cancellations.of(message.id)
-        if outage := await self._cancellations.refresh(0 if is_doubtful else self._running.tick):
+        max_age = 0 if is_doubtful else self._cancellations.max_age
+        if outage := await self._cancellations.refresh(max_age):
             return outage
         if cancellation := self._cancellations.of(message.id):
             self._cancellations.warn_of_broker_replay()

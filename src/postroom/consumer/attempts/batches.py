@@ -126,7 +126,7 @@ class Batches:
         """
         options = self._options
         began = options.clock.elapsed()
-        if await self._cancellations.refresh(0 if recovered else self._running.tick):
+        if await self._cancellations.refresh(0 if recovered else self._cancellations.max_age):
             return Split(0)  # the single-message path reports the outage
         if not is_head:
             await self._stopped.refresh()

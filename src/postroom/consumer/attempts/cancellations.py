@@ -46,6 +46,8 @@ class Cancellations:
         self._known_at_last_tick: set[str] = set()
         self._read_at = -math.inf
         self._reading = asyncio.Lock()
+        self.max_age = running.tick * 1.25
+        """For a new attempt; over a tick, so that in a busy worker only `watch` reads them."""
         self.digest = digest_of(()) if isinstance(options.store, KeepsCancellations) else None
         """A hash of the copy; None if the store keeps no cancellations."""
         self.first_heartbeat: asyncio.Event | None = None
