@@ -4,7 +4,7 @@ import logging
 import sys
 from collections.abc import Callable
 from functools import partial
-from typing import Any, Unpack, cast
+from typing import Any, Unpack
 from weakref import ref
 
 from sqlalchemy import Connection, event
@@ -70,7 +70,7 @@ class AppSessionOutbox(SessionOutbox):
         """Return the outbox with the session's queue: two queues would reorder a key."""
         for key in session.info:
             if key is self or (isinstance(key, SessionOutbox) and _url(key) == _url(self)):
-                return cast("SessionOutbox", key)
+                return key
         return self
 
     def _follow(self, session: Session, root: SessionTransaction) -> None:
