@@ -288,7 +288,7 @@ async def new_worker(tmp_path):
 
 
 async def require_all_handled(worker, orders=ORDERS):
-    await until(lambda: len(worker.handled) >= len(orders), within=30)
+    await until(lambda: len(worker.handled) >= len(orders))
     by = "key" if worker.queue.is_ordered else "id"
     in_order = sorted(orders, key=lambda order: order[by])
     assert sorted(worker.handled, key=lambda order: order[by]) == in_order
@@ -475,14 +475,14 @@ class TestSqsFifo(Conformance):
         return on_fifo
 
 
-@pytest.mark.soak_except(SERVICE)
+@pytest.mark.soak
 class TestServiceBus(Conformance):
     @pytest.fixture
     def queue(self, on_servicebus):
         return on_servicebus
 
 
-@pytest.mark.soak_except(SERVICE)
+@pytest.mark.soak
 class TestNats(Conformance):
     @pytest.fixture
     def queue(self, on_nats):

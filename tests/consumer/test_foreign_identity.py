@@ -165,6 +165,7 @@ async def test_an_undecodable_message_parks_its_declared_key(simple):
     assert [row.message.id for row in rows] == ["a-1", "a-2"]
 
 
+@pytest.mark.soak_except("direct", "mistake0", "mistake3")
 @pytest.mark.parametrize("mode", ["direct", "store-first"])
 @pytest.mark.parametrize(
     ("mistake", "named"),

@@ -19,8 +19,9 @@ from tests.sweep.planted import BUGS, SOURCE
 from tests.sweep.simulate import shrink
 from tests.sweep.test_sweep import DATABASES
 
-FIXED_SEEDS = (range(5, 12), range(12, 17), range(36, 45))
-FURTHER_SEEDS = (range(1, 5), range(17, 36))
+FIXED_SEEDS = (range(15, 16), range(19, 21), range(26, 28), range(36, 41), range(43, 45))
+"""Quick histories that together use every action."""
+FURTHER_SEEDS = (range(1, 15), range(16, 19), range(21, 26), range(28, 36), range(41, 43))
 """They run in `make soak`, and add no action to those of the fixed seeds."""
 SHRUNK_BUGS = (
     "relay-deletes-before-publishing",

@@ -170,6 +170,7 @@ async def test_a_call_that_will_not_start_takes_no_edits(wiki):
     assert wiki.edit(delay="1h") == ()
 
 
+@pytest.mark.soak_except("sqlite", "1h")
 @pytest.mark.parametrize("delay", [None, "1h"])
 async def test_a_put_after_a_cancel_writes_a_new_call(wiki, delay):
     (cancelled,) = wiki.edit(delay=delay)
