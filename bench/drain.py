@@ -18,6 +18,7 @@ _TIMED_UNTIL = 0.9
 _STALL_SECONDS = 90.0
 _UNITS = {
     "rate": "/s",
+    "commits": "/s",
     "CPU": " µs",
     "database CPU": " µs",
     "total CPU": " µs",

@@ -72,6 +72,8 @@ class Load:
         total, database = cpu_seconds()
         millis = [(arrived_at[number] - moment) * 1000 for number, moment in sent_at.items()]
         percentiles = quantiles(millis, n=100, method="inclusive")
+        if rate > _MAX_SINGLE_RATE:
+            figures["commits"] = len(set(sent_at.values())) / elapsed
         return figures | {
             "rate": len(sent_at) / elapsed,
             "total CPU": total / len(sent_at) * 1e6,

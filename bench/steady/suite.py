@@ -1,5 +1,6 @@
 """The cases of the suite `steady`, and their goals."""
 
+import time
 from collections.abc import Iterator, Mapping
 from functools import partial
 from textwrap import shorten
@@ -31,6 +32,8 @@ class Case(NamedTuple):
     seconds: Mapping[int, float]
     server: str = _POSTGRESQL
     counts_statements: bool = False
+    idle_after: float = 0
+    """Seconds from the last message until the process is idle."""
 
 
 _POSTROOM_CONSUMER = partial(consumer, workload=CONSUMERS["Postroom"])
@@ -44,7 +47,9 @@ CASES = {
     "Relay and consumer, Postroom": Case(partial(_POSTROOM_CONSUMER, has_relay=True), _SHORT),
     "MySQL, Postroom": Case(relay, _SHORT, _MYSQL, counts_statements=True),
     "Kafka, Postroom": Case(partial(relay, broker="Kafka"), _SHORT),
-    "PgBouncer, Postroom": Case(partial(relay, has_pooler=True), _SHORT, counts_statements=True),
+    "PgBouncer, Postroom": Case(
+        partial(relay, has_pooler=True), _SHORT, counts_statements=True, idle_after=10
+    ),
 }
 
 
@@ -70,6 +75,7 @@ def run(bench: Bench, case: Case) -> Figures:
     with case.deploy(bench, case.server) as deployment:
         load = Load(deployment)
         load.warm_up()
+        time.sleep(case.idle_after)
         for rate, seconds in case.seconds.items():
             for kind, value in load.measure(rate, seconds).items():
                 figures[f"{kind} at {rate_name(rate)}"] = value
