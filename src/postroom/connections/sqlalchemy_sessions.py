@@ -22,6 +22,7 @@ INTERNAL = "postroom_statement"
 """The execution option that marks Postroom's own statements."""
 
 _log = logging.getLogger("postroom.connections.sessions")
+_FIRST = itemgetter(0)
 _WRITE = update(table("postroom_outbox"))
 _OWN_TABLES = ("outbox", "inbox", "unique", "debounce", "version", "start", "lane")
 """Without their prefix, which only Postroom's own statements show here."""
@@ -114,15 +115,19 @@ def join(session: Session, arguments: Mapping[str, Any]) -> Connection:
     if transaction is None or session.twophase:
         return connection
     joined = _joined.setdefault(transaction, {})
+    may_span = _may_span(session)
     if connection not in joined:
         if not arguments:
             # A second connection to the same database would wait for the locks of the first.
             for earlier in joined:
                 if _same_database(earlier, connection):
                     return earlier
-        joined[connection] = _usage(session, connection, explicit=bool(arguments))
+        joined[connection] = _usage(
+            session, connection, explicit=bool(arguments), may_span=may_span
+        )
     if _is_committing(session):
-        _check(session)  # too late for a listener
+        if may_span:
+            _check(session)  # too late for a listener
     elif _last_commit_listener(session) is not check_unless_guarded and session not in _guarded:
         _guarded.add(session)
         event.listen(session, "before_commit", _check)
@@ -173,11 +178,11 @@ def connections_of(session: Session) -> set[Connection]:
     outer = outer_transactions.get(session) if outer_transactions else None
     transaction = outer or session.get_transaction()
     opened = () if transaction is None else tuple(transaction._connections.values())  # noqa: SLF001
-    return set(map(itemgetter(0), opened))
+    return set(map(_FIRST, opened))
 
 
-def _usage(session: Session, connection: Connection, *, explicit: bool) -> _Usage:
-    if not _may_span(session):
+def _usage(session: Session, connection: Connection, *, explicit: bool, may_span: bool) -> _Usage:
+    if not may_span:
         return _Usage(explicit, written=True, is_routed=False)  # saves a round trip
     written = _has_written(connection) is not False
     usage = _Usage(explicit, written, is_routed=_overrides_get_bind(session))
