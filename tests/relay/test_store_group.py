@@ -9,11 +9,13 @@ import pytest
 import sqlalchemy as sa
 
 from postroom import Message, Route, Routes, SyncOutbox, events
+from postroom._internal.clock import SystemClock
 from postroom._internal.tasks import in_background
 from postroom.brokers.memory import MemoryBroker
 from postroom.drivers import open_store
 from postroom.errors import StoreUnavailable
 from postroom.relay import Relay, RelayOptions
+from postroom.relay.new_rows import NewRows
 from postroom.stores.sql import leases
 from tests.support.servers import mysql_servers, needed
 from tests.support.waiting import until
@@ -168,6 +170,23 @@ async def test_a_put_that_commits_after_a_later_one_wakes_its_route(process):
     await process.send("a")
 
     await until(lambda: "b" in process.sent, within=20)
+
+
+@pytest.mark.parametrize("store_url", DATABASES[1:2], indirect=True)
+async def test_the_first_put_of_a_large_transaction_is_not_overlooked(process):
+    new_rows = NewRows(process.store, SystemClock())
+    with process.engine.begin() as large:
+        process.put(large, "b", key="first")
+        for _ in range(140):
+            process.put(large, "b", key="other")
+        await new_rows.read()
+
+    rows, is_complete = await new_rows.read()
+
+    assert len(rows) < 141
+    assert not is_complete
+    await process.commit("a")
+    assert (await new_rows.read())[1]
 
 
 @pytest.mark.soak_cases("mysql")

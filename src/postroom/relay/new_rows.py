@@ -1,5 +1,6 @@
 """Follow the end of the outbox, to tell which lanes a commit concerns."""
 
+import math
 from collections.abc import Sequence
 
 from postroom._internal.clock import Clock
@@ -21,6 +22,8 @@ class NewRows:
         self._highest = 0
         self._gaps: dict[int, float] = {}
         """The missing seqs, each with the time until which it is looked for."""
+        self._dropped_until = -math.inf
+        """Until when a put may commit whose seq did not fit into `_gaps`."""
 
     async def read(self) -> tuple[Sequence[NewRow], bool]:
         """Return the rows that have appeared since the last call, and whether those are all."""
@@ -32,6 +35,10 @@ class NewRows:
             gaps[seq] = now + _GAP_SECONDS
         for row in rows:
             gaps.pop(row.seq, None)
+        # The transaction that has filled a gap may also have had some of the dropped seqs.
+        may_lack_rows = now < self._dropped_until and any(row.seq <= after for row in rows)
+        if len(gaps) > _MAX_GAPS or highest > after + _MAX_ROWS:
+            self._dropped_until = now + _GAP_SECONDS
         self._gaps = dict(list(gaps.items())[-_MAX_GAPS:])
         self._highest = highest
-        return rows, after <= highest <= after + _MAX_ROWS
+        return rows, after <= highest <= after + _MAX_ROWS and not may_lack_rows

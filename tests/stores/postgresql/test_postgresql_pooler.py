@@ -190,7 +190,7 @@ async def state(url: str) -> set[tuple[object, ...]]:
             session = await stack.enter_async_context(connected(url))
             await stack.enter_async_context(session.transaction())
             for query in (
-                "select name, setting from pg_settings where context = 'user'",
+                "select name, setting, source from pg_settings where context = 'user'",
                 "select mode from pg_locks where locktype = 'advisory' and pid = pg_backend_pid()",
                 "select statement from pg_prepared_statements where name <> ''",
                 "select pg_listening_channels()",

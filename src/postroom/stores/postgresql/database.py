@@ -425,13 +425,14 @@ async def _load_array_types(connection: Any) -> None:
 
     Before it first sends an array, asyncpg looks up its type and turns JIT off meanwhile. In a
     transaction that already has JIT off, it would stay off for the session. Outside a transaction
-    and behind a pooler, it would stay off in another client's session.
+    and behind a pooler, it would stay off in another client's session. The rollback undoes its
+    setting of the previous value, which would outlast a change of the server's configuration.
     """
     try:
         with as_connection_error(unless=CONNECT_ERRORS):
             await connection.execute("begin")
             await connection.fetch(_ARRAYS, *[None] * _ARRAYS.count("$"))
-            await connection.execute("commit")
+            await connection.execute("rollback")
     except BaseException:
         connection.terminate()
         raise
