@@ -79,7 +79,7 @@ class Listener:
         """Puts a second, as of `_put_at`."""
         self._put_at = -math.inf
         self._recheck_in = math.inf
-        self._cooldown_until = 0.0
+        self._cooldown_until = self._returned_at = 0.0
         self.pooled = False
         """Whether a pooler prevents notifications from arriving."""
         self._closed = False
@@ -96,7 +96,8 @@ class Listener:
         """
         with self._wakeups.waiting(sleep) as waiter:
             if self._flag_cleared and self._is_busy:
-                await waiter.wait(NOTIFY_COOLDOWN)
+                # The caller's work since the last poll counts towards the interval.
+                await waiter.wait(max(self._returned_at + NOTIFY_COOLDOWN - time.monotonic(), 0))
                 return self._result(WaitResult.POLL)
             while not (self._closed or waiter.is_done):
                 async with self._lock:
@@ -118,6 +119,7 @@ class Listener:
         return seconds
 
     def _result(self, unless_notified: WaitResult) -> WaitResult:
+        self._returned_at = time.monotonic()
         was_notified, self._was_notified = self._was_notified, False
         return WaitResult.COMMIT if was_notified else unless_notified
 
