@@ -26,12 +26,14 @@ CONSUMERS = {
     "FastStream per partition": Workload(stack="faststream", concurrency=4, messages=1_500),
     "FastStream batches": replace(_BATCH, stack="faststream", concurrency=1),
     "baseline": Workload(is_baseline=True),
+    "baseline batch=100": replace(_BATCH, is_baseline=True),
 }
 _COMPARISONS = (
     ("RabbitMQ", "Postroom", "FastStream one at a time", None),
     ("RabbitMQ", "Postroom", "FastStream unordered", 1),
     ("RabbitMQ", "Postroom", "baseline", 1),
     ("RabbitMQ", "Postroom batch=100", "FastStream unordered", 8),
+    ("RabbitMQ", "Postroom batch=100", "baseline batch=100", 1),
     ("RabbitMQ", "Postroom sync batch=100", "Postroom sync", 5),
     ("RabbitMQ", "Postroom Django batch=100", "Postroom Django", 5),
     ("RabbitMQ", "Postroom Django on_batch", "Postroom Django", None),
@@ -52,7 +54,7 @@ def measure(bench: Bench) -> Iterator[Result]:
     cases = {}
     comparisons = []
     for scenario, consumer, other, goal in _COMPARISONS:
-        if other == "baseline" and not bench.baseline:
+        if CONSUMERS[other].is_baseline and not bench.baseline:
             continue
         broker, has_wait, _ = scenario.partition(" with a wait")
         for name in (other, consumer):
