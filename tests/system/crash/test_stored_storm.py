@@ -144,4 +144,10 @@ async def storm(site, kinds, pool_url=""):
             processes[name] = spawn(name)
         await asyncio.sleep(3)  # the length of the fault: twice the lease of the real processes
         processes[name].send_signal(signal.SIGCONT)
+    # A kind that got most of the faults may not have had a lane while there was work.
+    for _ in range(60):
+        if site.handlers() == set(kinds):
+            break
+        site.place((f"key-{number}", "works") for number in range(50))
+        await asyncio.sleep(1)
     await until(site.is_drained, within=240)
