@@ -119,6 +119,14 @@ def _is_disturbed(journal, start, end, kinds=None):
     )
 
 
+def _has_stopped_in_outage(journal):
+    """Return whether a process may have stopped while it could not write its last heartbeat."""
+    return any(
+        kind == "restart" and _is_disturbed(journal, began, ended, {"outage"})
+        for kind, began, ended in journal.faults
+    )
+
+
 def _may_be_forgotten(journal, start, end):
     """Return whether a process may have lost its lanes before it could record its work."""
     start -= LEASE
@@ -426,7 +434,11 @@ class _ConsumerRules:
         if report.lost != deleted:
             yield f"unreported: {deleted} deleted in {self._name}, and a problem for {report.lost}"
         skipped = [label for name, label in journal.skipped if name == self._name]
-        may_forget = journal.crashes or _is_disturbed(journal, 0, math.inf, _COUNT_LOSSES)
+        may_forget = (
+            journal.crashes
+            or _is_disturbed(journal, 0, math.inf, _COUNT_LOSSES)
+            or _has_stopped_in_outage(journal)
+        )
         if report.skipped != len(skipped) and not may_forget:
             yield f"unreported: {len(skipped)} skipped in {self._name}, {report.skipped} counted"
         for label, put in self._puts.items():
@@ -735,6 +747,8 @@ class _ConsumerRules:
         for first, excess in zip(counted, counted[allowed:], strict=False):
             if excess - first < 1:
                 yield f"over the rate limit: {self._name} at {first:.1f} s"
+        if self._options["versions"] == "park-gaps":
+            return  # ready rows that wait for a version keep it busy, and start no handler
         samples = self._journal.samples
         for index in range(len(samples) - _IDLE_SAMPLES):
             window = samples[index : index + _IDLE_SAMPLES]
