@@ -20,11 +20,12 @@ async def test_all_messages_are_read_in_order(
     sandbox: StoreFixture, reset: str, count: int, relay: str
 ) -> None:
     store = await sandbox.store()
-    store._marks.lookback = getattr(low_water_marks, "LOOKBACK", 0)
     lanes = await lease(store)
     await sandbox.put(*(message(f"old-{n}") for n in range(20)))
     await store.settle(lanes, sent(*await sandbox.look(store, lanes)), keep=False)
     assert await sandbox.raised(store, lanes)
+    # Only now, because marks do not rise by less than the lookback.
+    store._marks.lookback = low_water_marks.LOOKBACK
     if relay == "stopped":
         await store.give(lanes)
         store = await sandbox.store()
