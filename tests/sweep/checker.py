@@ -732,6 +732,8 @@ class _ConsumerRules:
 
     def holds(self):
         """Blocked rows that stay ready would fill each read, and hide the other keys."""
+        if self._options["rate_limit"]:
+            return  # a row is held when it is read, which earlier rows delay at a low rate
         samples = self._journal.samples
         for first, last in zip(samples, samples[_UNHELD_SAMPLES:], strict=False):
             for name, label in sorted(first.unheld & last.unheld):
