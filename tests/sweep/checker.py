@@ -732,10 +732,12 @@ class _ConsumerRules:
 
     def holds(self):
         """Blocked rows that stay ready would fill each read, and hide the other keys."""
-        if self._options["rate_limit"]:
-            return  # a row is held when it is read, which earlier rows delay at a low rate
         samples = self._journal.samples
         for first, last in zip(samples, samples[_UNHELD_SAMPLES:], strict=False):
+            # A row is held when it is read, and a rate limit makes earlier rows delay that read.
+            is_working = any(first.at <= run.began <= last.at for run in self._runs)
+            if self._options["rate_limit"] and is_working:
+                continue
             for name, label in sorted(first.unheld & last.unheld):
                 if name == self._name and self._could_run(first.at, last.at, recovery=LEASE):
                     yield f"not held: {label} in {name} at {last.at:.1f} s"

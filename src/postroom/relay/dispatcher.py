@@ -123,7 +123,7 @@ class Dispatcher(RouteWorker):
         if step.sent < step.read:
             self._caught_up_at = None
         if self.is_caught_up and self._unread and not step.idle:
-            self.wakeup.set_for(frozenset())
+            self.wakeup.set_for(frozenset())  # no new lanes, so the next round reads `_unread`
         return step
 
     async def _round(self) -> Step:
@@ -255,6 +255,7 @@ class Dispatcher(RouteWorker):
             or 2 * sum(len(entry.message.payload) for entry in entries) > max_bytes
         )
         self._in_flight.record_read(lanes, entries if has_backlog else ())
+        # Only an empty lane without a round in flight is known to have nothing left.
         self._unread -= {lane.number for lane in lanes}.difference(counts, in_rounds)
         return entries, has_backlog
 
