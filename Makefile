@@ -47,7 +47,7 @@ SKIP_CORE  = $(if $(AFTER_CORE),--progress=$(PASSED)/$@)
 SOAK_PARTS   := static sweep tests lab
 PYTHONS      := python3.12 python3.13 python3.14
 SQLITES      := sqlite-oldest sqlite-newest
-MATRIX_PARTS := $(PYTHONS) $(SQLITES) lowest rabbitmq4 windows fuzz
+MATRIX_PARTS := $(PYTHONS) $(SQLITES) lowest rabbitmq3 windows fuzz
 SOAK   := $(if $(ONLY),$(or $(filter $(SOAK_PARTS),$(ONLY)),matching),static lab-sweep tests)
 MATRIX := $(or $(patsubst sqlite,$(SQLITES),$(patsubst python,$(PYTHONS),$(ONLY))),$(MATRIX_PARTS))
 
@@ -192,8 +192,8 @@ matrix-sqlite-oldest matrix-sqlite-newest: matrix-%:
 matrix-lowest: matrix-%:
 	.ci/variant $* $(RECORD) $(PARALLEL) -m "not soak and not crash and not slow"
 
-matrix-rabbitmq4: $(BUILT)
-	.ci/variant rabbitmq4 $(RECORD) -n $(WORKERS) --dist loadgroup -m "not lab" -k "rabbitmq and not uvloop"
+matrix-rabbitmq3: $(BUILT)
+	.ci/variant rabbitmq3 $(RECORD) -n $(WORKERS) --dist loadgroup -m "not lab" -k "rabbitmq and not uvloop"
 
 # The other tests' conftest.py needs POSIX.
 matrix-windows:

@@ -33,7 +33,7 @@ jobs:
           ${{ fromJSON(contains(fromJSON('["push", "pull_request"]'), github.event_name)
           && '["demo check", "soak-static", "dist", "workflows"]'
           || '["soak ONLY=static", "soak ONLY=sweep", "soak ONLY=tests", "soak ONLY=lab",
-          "matrix ONLY=python", "matrix ONLY=sqlite", "matrix ONLY=lowest", "matrix ONLY=rabbitmq4",
+          "matrix ONLY=python", "matrix ONLY=sqlite", "matrix ONLY=lowest", "matrix ONLY=rabbitmq3",
           "matrix ONLY=windows", "matrix ONLY=fuzz", "coverage"]') }}
     env:
       NO_COLOR: "1"

@@ -223,8 +223,11 @@ class RabbitmqServer(ServerProcess):
 
     def _environment(self) -> dict[str, str]:
         home = str(self._home)
+        path = os.environ.get("PATH", "/usr/bin:/bin")
+        if self._program.match("lib/rabbitmq/sbin/*"):  # conda's, which brings its own Erlang
+            path = f"{self._program.parents[2]}/erlang/bin:{path}"
         return {
-            "PATH": os.environ.get("PATH", "/usr/bin:/bin"),
+            "PATH": path,
             "LANG": "C.UTF-8",
             "HOME": home,
             "ERL_EPMD_PORT": str(self.mapper_port),
@@ -254,10 +257,26 @@ class RabbitmqServer(ServerProcess):
 
 
 def installed() -> Path | None:
-    """Return the start script on the PATH, or Debian's; None if there is none."""
-    found = Path(shutil.which("rabbitmq-server") or "/usr/lib/rabbitmq/bin/rabbitmq-server")
+    """Return a start script; None if there is none.
+
+    One that was added to the PATH comes first, then the RabbitMQ 4 that `make servers` fetched,
+    then the system's, which is 3.10 on Debian 12.
+    """
+    cache = Path(os.environ.get("XDG_CACHE_HOME") or Path.home() / ".cache")
+    if os.geteuid() == 0:  # the server runs as `nobody`, who cannot read root's home folder
+        cache = Path("/var/cache")
+    path = os.get_exec_path()
+    folders = [
+        *(folder for folder in path if folder not in {"/usr/sbin", "/sbin"}),
+        str(cache / "postroom/rabbitmq-server-4.2/bin"),
+        *path,
+        "/usr/lib/rabbitmq/bin",
+    ]
+    found = shutil.which("rabbitmq-server", path=os.pathsep.join(folders))
+    if found is None:
+        return None
     # Packages link to a wrapper beside the script; Debian's wrapper runs only as root.
-    program = found.resolve().with_name("rabbitmq-server")
+    program = Path(found).resolve().with_name("rabbitmq-server")
     return program if program.exists() else None
 
 
