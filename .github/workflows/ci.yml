@@ -58,7 +58,7 @@ jobs:
             dist
             build/coverage
 
-  # The following jobs have not run yet. Remove `continue-on-error` from each once it has passed.
+  # The following jobs have not run yet. Remove `continue-on-error` from a job once it has passed.
   windows:
     name: Windows (not yet run)
     runs-on: windows-latest
@@ -95,7 +95,6 @@ jobs:
   sql-server:
     name: SQL Server (not yet run)
     runs-on: ubuntu-latest
-    continue-on-error: true
     timeout-minutes: 60
     services:
       mssql:
@@ -133,7 +132,6 @@ jobs:
   service-bus:
     name: Service Bus emulator (not yet run)
     runs-on: ubuntu-latest
-    continue-on-error: true
     timeout-minutes: 60
     services:
       mssql: # the emulator's storage
@@ -161,5 +159,5 @@ jobs:
       - run: python -m pytest --tb=short --pyargs postroom.testing.conformance.own_namespace
         working-directory: ${{ runner.temp }}
         env:
-          # The emulator's key is fixed, and its limits are lower than Azure's.
-          POSTROOM_TEST_BROKER: servicebus://RootManageSharedAccessKey:SAS_KEY_VALUE@127.0.0.1:5672?emulator=true&management=5300&duplicate_window=5m&time_to_live=1h
+          # The emulator's key is fixed. It allows 10 connections, and each open session needs one.
+          POSTROOM_TEST_BROKER: servicebus://RootManageSharedAccessKey:SAS_KEY_VALUE@127.0.0.1:5672?emulator=true&management=5300&max_sessions=4

@@ -150,6 +150,7 @@ class ServiceBusBroker:
             lock_duration=lock_duration,
             duplicate_window=duplicate_window,
             time_to_live=time_to_live,
+            emulator_limits=address.is_microsofts_emulator,
         )
         self._known = Known(self._names)
         self._max_sessions = max_sessions if sessions else 0

@@ -16,7 +16,6 @@ from postroom.brokers.servicebus.management import BASIC, Entity, Management
 from postroom.brokers.servicebus.mapping import GROUP
 from postroom.brokers.servicebus.names import ASK_OWNER, Source, check_entity
 from postroom.brokers.servicebus.topology import (
-    MAX_DELIVERIES,
     Builder,
     EntityOptions,
     beyond_basic,
@@ -214,11 +213,12 @@ class Diagnostics:
             )
 
     def _redeliveries(self, source: Source, settings: Any) -> Iterator[Problem]:
-        if settings.max_delivery_count < _FEW_DELIVERIES:
+        wanted = self._options.deliveries
+        if settings.max_delivery_count < min(_FEW_DELIVERIES, wanted):
             yield Problem(
                 problem=f"{source} dead-letters a message after {settings.max_delivery_count} "
                 "deliveries, which restarts and lost locks use up even if no handler fails",
-                fix=f"set its MaxDeliveryCount to {MAX_DELIVERIES}; Postroom counts the attempts",
+                fix=f"set its MaxDeliveryCount to {wanted}; Postroom counts the attempts",
                 advisory=True,
             )
         lock = settings.lock_duration

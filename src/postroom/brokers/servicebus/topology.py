@@ -17,11 +17,13 @@ from postroom.diagnostics import Problem
 from postroom.errors import SettingsError
 
 RULE = "postroom-group"
-MAX_DELIVERIES = 1000
+_MAX_DELIVERIES = 1000
 """Postroom counts attempts itself, while restarts and lost locks raise the service's count."""
 _DEFAULT_RULE = "$Default"
 _DEFAULT_LOCK = timedelta(minutes=1)
 _DEFAULT_WINDOW = timedelta(minutes=10)
+_EMULATOR_DELIVERIES, _EMULATOR_WINDOW, _EMULATOR_LIFETIME = 10, timedelta(minutes=5), "1h"
+"""The most that Microsoft's emulator allows. Its time to live applies without being asked for."""
 _PARTITIONS = re.compile(r"\Apostroom-partitions=([1-9][0-9]?)(?: |\Z)")
 """Precedes the other user metadata of a queue or topic."""
 _MARK = re.compile(r"postroom topic=(\S+)(?: group=(.+))?", re.DOTALL)
@@ -36,6 +38,18 @@ class EntityOptions:
     lock_duration: timedelta | None
     duplicate_window: timedelta | None
     time_to_live: timedelta | None
+    emulator_limits: bool = False
+
+    @property
+    def deliveries(self) -> int:
+        """The delivery limit of new queues and subscriptions."""
+        return _EMULATOR_DELIVERIES if self.emulator_limits else _MAX_DELIVERIES
+
+    @property
+    def window(self) -> timedelta:
+        """The duplicate detection of new queues and topics."""
+        default = _EMULATOR_WINDOW if self.emulator_limits else _DEFAULT_WINDOW
+        return self.duplicate_window or default
 
     def __post_init__(self) -> None:
         """Raise ValueError for a value that is out of range."""
@@ -138,15 +152,15 @@ def plan(
 
 def parts(planned: Sequence[Planned], options: EntityOptions) -> Iterator[TopologyPart]:
     """Describe the entities and their settings."""
-    lifetime = span(options.time_to_live) if options.time_to_live else "unlimited"
-    window = span(options.duplicate_window or _DEFAULT_WINDOW)
-    sending = f"time to live {lifetime}, duplicate detection {window}"
+    longest = _EMULATOR_LIFETIME if options.emulator_limits else "unlimited"
+    lifetime = span(options.time_to_live) if options.time_to_live else longest
+    sending = f"time to live {lifetime}, duplicate detection {span(options.window)}"
     if options.partitions is not None:
         sending += f", user metadata postroom-partitions={options.partitions}"
     receiving = (
         f"{'sessions' if options.sessions else 'no sessions'}, "
         f"lock {span(options.lock_duration or _DEFAULT_LOCK)}, "
-        f"{MAX_DELIVERIES} deliveries, dead-letters expired messages"
+        f"{options.deliveries} deliveries, dead-letters expired messages"
     )
     for one in planned:
         kind = "queue" if one.is_queue else "topic"
@@ -367,9 +381,8 @@ class Builder:
     async def _create_entity(self, one: Planned) -> None:
         settings: dict[str, Any] = {"default_message_time_to_live": self._options.time_to_live}
         if not self._basic:
-            window = self._options.duplicate_window or _DEFAULT_WINDOW
             settings["requires_duplicate_detection"] = True
-            settings["duplicate_detection_history_time_window"] = window
+            settings["duplicate_detection_history_time_window"] = self._options.window
         if one.is_queue:
             settings |= self._receiving(Mark(one.name, *(each.group for each in one.sources)))
         else:
@@ -399,7 +412,7 @@ class Builder:
         return {
             "requires_session": self._options.sessions,
             "lock_duration": self._options.lock_duration or _DEFAULT_LOCK,
-            "max_delivery_count": MAX_DELIVERIES,
+            "max_delivery_count": self._options.deliveries,
             "dead_lettering_on_message_expiration": True,
             "user_metadata": str(mark),
         }

@@ -44,6 +44,11 @@ class Address:
     """The fields of a connection string that hold the key or signature."""
 
     @property
+    def is_microsofts_emulator(self) -> bool:
+        """Whether it has that emulator's fixed key; other emulators may not share its limits."""
+        return self.emulator and (self.secret or "").endswith("SharedAccessKey=SAS_KEY_VALUE")
+
+    @property
     def connection_string(self) -> str:
         """The connection string for the SDK; needs a `secret`."""
         emulator = str(self.emulator).lower()
