@@ -378,6 +378,7 @@ async def test_letters_are_counted_and_replayed(bus):
         ({"default_message_time_to_live": DAY}, {}, "silently deletes a message", False),
         ({}, {"max_delivery_count": 10}, "after 10 deliveries", True),
         ({}, {"lock_duration": 5 * SECOND}, "locks for only 5s", True),
+        ({"support_ordering": False}, {}, "out of order", True),
     ],
 )
 async def test_a_risky_setting_is_reported_once(bus, topic, subscription, expected, advisory):

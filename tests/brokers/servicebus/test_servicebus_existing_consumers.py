@@ -126,6 +126,16 @@ async def test_a_topic_without_subscriptions_is_reported(bus):
     assert "drops every message" in part.warning
 
 
+@pytest.mark.parametrize("sessions", [True, False])
+async def test_a_topic_without_ordering_is_reported_if_it_feeds_sessions(bus, sessions):
+    bus.create(topic={"support_ordering": False}, requires_session=sessions)
+    owner = await bus.broker(management=bus.management)
+
+    [part] = await owner.inspect_route(Destination(queue=bus.topic), {})
+
+    assert ("SupportOrdering" in part.warning) is sessions
+
+
 @pytest.mark.soak
 async def test_the_fields_survive_a_replay(bus):
     broker = await bus.broker(management=bus.management)

@@ -99,6 +99,15 @@ async def test_a_foreign_entity_is_reported_and_left_as_it_is(bus, kind):
             await broker.replay_dead("billing")
 
 
+async def test_a_consumer_warns_of_a_foreign_topic_without_ordering(bus):
+    bus.create(topic={"support_ordering": False}, max_delivery_count=1000)
+    broker, topics = await reader(bus, Source(topics=[bus.topic], group="billing"))
+
+    [found] = await broker.check_subscription("billing", topics, repair=True)
+
+    assert (found.advisory, "SupportOrdering" in found.fix) == (True, True)
+
+
 async def test_only_the_own_subscription_of_a_foreign_topic_is_created(bus):
     broker, topics = await reader(bus, Source(topics=[bus.topic]))
     groups = {"billing": topics}

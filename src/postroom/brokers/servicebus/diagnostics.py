@@ -177,6 +177,8 @@ class Diagnostics:
         found += _disabled(source, settings)
         found += _losses(source, settings, _lifetime(entity.settings, settings))
         found += self._redeliveries(source, settings)
+        if self._options.sessions or foreign:  # otherwise the order was given up
+            found += _unordered(source.topic, entity)
         self._known.delivery_limits[source] = settings.max_delivery_count
         current, wanted = partitions_of(entity.settings), self._options.partitions
         if self._options.sessions and current != wanted and not foreign:
@@ -342,6 +344,15 @@ def _disabled(what: object, settings: Any) -> Iterator[Problem]:
         yield Problem(problem=f"{what} has the status {status}", fix="set its status to Active")
 
 
+def _unordered(name: str, entity: Entity) -> Iterator[Problem]:
+    if not (entity.is_queue or entity.settings.support_ordering):
+        yield Problem(
+            problem=f"topic {name} may forward a key's messages to its subscriptions out of order",
+            fix="if the order matters, turn on its SupportOrdering",
+            advisory=True,
+        )
+
+
 def _auto_delete(what: object, settings: Any) -> Iterator[Problem]:
     if not is_unlimited(settings.auto_delete_on_idle):
         yield Problem(
@@ -398,4 +409,8 @@ async def inspect_destination(management: Management, name: str) -> TopologyPart
         f"topic {name} has no subscriptions, so it confirms and drops every message; ask its owner "
         "to add one"
     )
-    return replace(part, kind="topic", state="found", warning="" if subscriptions else warning)
+    if subscriptions:
+        uses_order = any(one.requires_session for one in subscriptions)
+        unordered = next(_unordered(name, entity), None) if uses_order else None
+        warning = f"{unordered.problem}; {unordered.fix}" if unordered else ""
+    return replace(part, kind="topic", state="found", warning=warning)
