@@ -71,6 +71,15 @@ def test_every_place_is_read_and_nothing_changes(shop, rehearse):
     assert dump() == before
 
 
+def test_a_line_break_in_a_type_does_not_start_a_line(shop, rehearse):
+    shop.keep(Kept("billing", Message(type="x\nnone of 1 would fail", payload=b"{}")))
+
+    lines = rehearse().out.splitlines()
+
+    assert [line for line in lines if line.startswith("none of")] == []
+    assert lines[-1] == "1 of 1 would fail"
+
+
 def test_the_sample_has_the_newest_messages(shop, rehearse):
     shop.put(shop.order(), *(new_order() for _ in range(210)))
     shop.cli("relay", "--until-empty")

@@ -17,7 +17,7 @@ from postroom.cli.outboxes import (
     on_each,
     outboxes_by_item,
 )
-from postroom.cli.output import eprint
+from postroom.cli.output import eprint, printable
 from postroom.cli.runtime import (
     chosen_consumers,
     covers_all,
@@ -173,6 +173,7 @@ class Targets:
         """Write each notice once, with its outboxes and the hint for its code."""
         for notice, names in outboxes_by_item(notices).items():
             text = "; ".join(filter(None, (notice.message, (hints or {}).get(notice.code))))
+            text = printable(text, kept="")  # it may quote a message's type or key
             eprint(f"{notice.level}: {about(names, text) if self.many and any(names) else text}")
             if has_outage([notice]):
                 self.exit_code = max(self.exit_code, Exit.UNREACHABLE)

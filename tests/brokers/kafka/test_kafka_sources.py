@@ -1,6 +1,7 @@
 """Topics and groups that others own: start positions, takeovers, samples and topology."""
 
 import asyncio
+import tracemalloc
 from contextlib import asynccontextmanager, closing
 from datetime import UTC, datetime, timedelta
 
@@ -222,6 +223,47 @@ async def test_broker_mode_warns_of_a_missing_dead_letter_topic(reader, log, top
 
     assert f"there is no topic {log.prefix}billing.dead" in problem.problem
     assert await broker.check_subscription("billing", [topic], repair=True) == []
+
+
+async def test_a_sample_keeps_no_more_records_than_it_returns(reader, log, topic):
+    producer = Producer({"bootstrap.servers": log.servers, "compression.type": "gzip"})
+    for number in range(800):
+        producer.produce(topic, bytes(100_000), partition=number % 2)
+    assert producer.flush(60) == 0
+    broker = await reader()
+
+    tracemalloc.start()
+    try:
+        samples = await broker.sample([topic], group="billing", limit=200)
+        _, peak = tracemalloc.get_traced_memory()
+    finally:
+        tracemalloc.stop()
+
+    assert len(samples) == 200
+    assert peak < 65_000_000  # the sample has 20 MB, and two batches have 17 MB each
+
+
+async def test_a_sample_keeps_a_partitions_order_if_its_times_go_back(reader, log, topic):
+    send(log, topic, {0: [4, 1], 1: [3, 5]})
+
+    samples = await (await reader()).sample([topic], group="billing", limit=3)
+
+    assert [sample.message.payload for sample in samples] == [b"4", b"1", b"5"]
+
+
+@soak
+async def test_a_group_with_the_new_protocol_is_joined_at_once(reader, log, topic, group):
+    config = {"bootstrap.servers": log.servers, "group.id": group, "group.protocol": "consumer"}
+    with closing(Consumer(config)) as old:
+
+        def has(partitions):
+            old.poll(0)
+            return len(old.assignment()) == partitions
+
+        old.subscribe([topic])
+        await until(lambda: has(2))
+        async with subscribe(await reader(), topic):
+            await until(lambda: has(1))
 
 
 async def test_a_sample_has_the_newest_records_and_commits_nothing(reader, log, topic, group):

@@ -3,7 +3,6 @@
 import asyncio
 import heapq
 import time
-from collections import defaultdict, deque
 from collections.abc import AsyncGenerator, Generator, Iterator, Mapping
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
@@ -33,7 +32,7 @@ _STALL_TIMEOUT = 30.0
 """Seconds without a record after which an unfinished scan fails."""
 _SCANNING = {"enable.partition.eof": True, "fetch.wait.max.ms": 10, "fetch.queue.backoff.ms": 10}
 _SAMPLE_READS = 5_000
-"""Shared among the partitions of a sample, which bounds its memory if there are many."""
+"""Shared among the partitions of a sample, which bounds its time if there are many."""
 _SEQ_DIGITS = 18
 """Any number of this length fits the column."""
 
@@ -75,13 +74,17 @@ def read_samples(
     depth = min(limit, max(limit, _SAMPLE_READS) // partitions + 1)
     # A transaction marker may follow each record.
     ranges = {key: offsets[-2 * depth :] for key, offsets in retained.items()}
-    by_partition = defaultdict(list)
-    for record in read_records(config, ranges):
-        by_partition[_partition_of(record)].append(record)
-    merged = heapq.merge(*by_partition.values(), key=lambda record: record.timestamp()[1])
-    return [
-        _sample(record, topics, has_source=has_source) for record in deque(merged, maxlen=limit)
-    ]
+    newest = heapq.nlargest(limit, _dated(read_records(config, ranges)))
+    return [_sample(record, topics, has_source=has_source) for *_, record in reversed(newest)]
+
+
+def _dated(records: Iterator[KafkaRecord]) -> Iterator[tuple[int, int, KafkaRecord]]:
+    """Prefix a sort key that keeps each partition's order, even if its timestamps go back."""
+    latest: dict[PartitionId, int] = {}
+    for number, record in enumerate(records):
+        key = _partition_of(record)
+        latest[key] = max(latest.get(key, 0), record.timestamp()[1])
+        yield latest[key], number, record
 
 
 def read_records(

@@ -13,17 +13,17 @@ async def sample(api: JetStream, stream: str, subjects: Sequence[str], limit: in
     if (info := await api.stream(stream)) is None:
         raise TopologyMissing(f"the stream {stream!r} does not exist")
     sequences = range(max(info["state"]["first_seq"], 1), info["state"]["last_seq"] + 1)
-    messages = {
-        message.sequence: message
-        for subject in subjects
-        for message in await _newest(api, stream, subject, sequences, limit)
-    }
+    messages: dict[int, StoredMessage] = {}
+    for subject in subjects:
+        found = await _newest(api, stream, subject, sequences, limit)
+        messages |= {message.sequence: message for message in found}
+        messages = dict(sorted(messages.items())[-limit:])  # there may be many subjects
     return [
         Sample(
             message=ParsedMessage(stored.subject, stored.headers, stored.data).message,
             native_id=native_id(stream, sequence, stored.timestamp),
         )
-        for sequence, stored in sorted(messages.items())[-limit:]
+        for sequence, stored in messages.items()
     ]
 
 

@@ -109,14 +109,15 @@ class Admin:
             key = names.stream(topic)
             rows = await self._client.call("XREVRANGE", key, "+", "-", "COUNT", limit)
             entries += [(Entry(topic, entry_id, fields), names) for entry_id, fields in rows or ()]
-        entries.sort(key=lambda pair: pair[0].order)
+            entries.sort(key=lambda pair: pair[0].order)
+            del entries[:-limit]  # there may be many streams of large entries
         return [
             Sample(
                 message=mapping.message_of(entry.topic, entry.fields, names.source),
                 native_id=mapping.native_id(entry.topic, entry.id, names.partition),
                 is_partitioned=bool(names.partition),
             )
-            for entry, names in entries[-limit:]
+            for entry, names in entries
         ]
 
     async def dead_letters(self, group: str, limit: int) -> list[DeadLetter]:

@@ -13,7 +13,15 @@ from postroom.cli.exit_codes import InvalidUsage
 from postroom.cli.filters import Key, Limit, Type, parse_selection
 from postroom.cli.loader import Consumers
 from postroom.cli.outboxes import about, outboxes_by_item
-from postroom.cli.output import echo, entry_document, eprint, format_time, print_json, print_table
+from postroom.cli.output import (
+    echo,
+    entry_document,
+    eprint,
+    format_time,
+    print_json,
+    print_table,
+    printable,
+)
 from postroom.cli.runtime import Json, examples
 from postroom.cli.suggestions import command_line
 from postroom.cli.targets import Target, Targets, outbox_field, run_on_targets
@@ -152,7 +160,7 @@ async def _with_period(search: Search, period: Selection, targets: Targets) -> S
 def print_search_notices(notices: Sequence[Notice]) -> None:
     """Print the notices, and how to search the rows that were left out."""
     for notice in notices:
-        eprint(f"{notice.level}: {notice.message}")
+        eprint(printable(f"{notice.level}: {notice.message}", kept=""))
     if any(notice.code in {"search_bounded", "search_paused"} for notice in notices):
         eprint("add --complete to search all rows")
 

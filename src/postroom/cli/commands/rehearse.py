@@ -10,7 +10,7 @@ import typer
 from postroom.cli.exit_codes import Exit
 from postroom.cli.filters import HiddenConsumerOption
 from postroom.cli.loader import Consumers
-from postroom.cli.output import echo, eprint, print_json, print_table
+from postroom.cli.output import echo, eprint, print_json, print_table, printable
 from postroom.cli.runtime import Json, chosen_consumers, examples
 from postroom.cli.targets import Target, Targets, outbox_field, run_on_targets
 from postroom.operations import Rehearsal, RehearsedType
@@ -126,7 +126,7 @@ def _print(rows: list[dict[str, Any]], failures: int) -> None:
     print_table(columns, ([row[name] for name in columns] for row in rows))
     echo("")
     for row in (row for row in rows if row["error"]):
-        echo(f"{row['type']}, as in {row['example_id']}: {row['error']}")
+        echo(printable(f"{row['type']}, as in {row['example_id']}: {row['error']}", kept=""))
     echo(f"{failures or 'none'} of {total} would fail")
     if any(row["consumer"] is None for row in rows):
         eprint("leave out the types that only other services handle with --ignore TYPE")

@@ -104,7 +104,7 @@ def _print_end(progress: ReplayProgress) -> None:
     if progress.detail:
         eprint(f"{'stopped' if progress.stopped else 'warning'}: {progress.detail}", "bold red")
     if progress.failed_id is not None:
-        eprint(f"first failure: {progress.failed_id}: {progress.error}")
+        eprint(printable(f"first failure: {progress.failed_id}: {progress.error}", kept=""))
     if progress.stopped:
         eprint(f"  -> {_NEXT_STEPS[progress.stopped]}")
     elif progress.left:
