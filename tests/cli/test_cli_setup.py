@@ -139,7 +139,7 @@ def test_schema_prints_sql_that_makes_the_same_tables(empty_shop: Shop) -> None:
     assert done.json["migrations"] == []
 
 
-@pytest.mark.parametrize("command", list(commands()), ids=" ".join)
+@pytest.mark.parametrize("command", [(), *commands()], ids=" ".join)
 def test_every_help_has_examples(shop: Shop, command: tuple[str, ...]) -> None:
     text = shop.cli(*command, "--help").out
 

@@ -57,6 +57,11 @@ class RootGroup(TyperGroup):
         # Typer would replace a pattern such as `--outbox "*"` with the names of files.
         return super().main(*args, **{**options, "windows_expand_args": False})
 
+    def format_help(self, ctx: Any, formatter: Any) -> None:
+        """Also tidy the options for completion, which Typer adds after it has built the group."""
+        _set_placeholders(self)
+        super().format_help(ctx, formatter)
+
     def parse_args(self, ctx: Any, args: list[str]) -> list[str]:
         """Move the global options to the front, where they are declared."""
         for arg in args:
