@@ -6,7 +6,7 @@ They are stored as JSON in the header `postroom-fields`, so every table and arch
 import json
 from base64 import b64decode, b64encode
 from collections.abc import Callable, Collection, Mapping, Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from datetime import datetime
 from decimal import Decimal
 from typing import Any, TypeAlias
@@ -23,8 +23,16 @@ Value: TypeAlias = (
 class _RecordTime(dict[str, "Value"]):
     """The properties of a received Kafka record, which had none in 0.6.0.
 
-    Programs pass a received message's properties on, and must not start to send its time.
+    Programs copy a received message's properties to a put, and must not start to send its time.
+    So the time is no item, and only `properties["timestamp"]` returns it.
     """
+
+    milliseconds: int | None = None
+
+    def __missing__(self, name: str) -> int:
+        if name != "timestamp" or self.milliseconds is None:
+            raise KeyError(name)
+        return self.milliseconds
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -48,6 +56,11 @@ class BrokerFields:
         """Return whether there is any field."""
         return self.key is not None or self.tombstone or bool(self.headers or self.properties)
 
+    def _with_record_time(self, milliseconds: int | None) -> "BrokerFields":
+        properties = _RecordTime(self.properties)
+        properties.milliseconds = milliseconds
+        return replace(self, properties=properties)
+
     def to_header(self) -> str:
         """Return the stored form, in ASCII. Raises TypeError for a type that is no `Value`."""
         document: dict[str, object] = {}
@@ -59,11 +72,14 @@ class BrokerFields:
             document["tombstone"] = True
         if self.headers:
             document["headers"] = _stored_table(self.headers)
-        if isinstance(self.properties, _RecordTime):
-            document["record_time"] = self.properties["timestamp"]
-        elif self.properties:
+        if self.properties:
             document["properties"] = _stored_table(self.properties)
         if self.is_received:
+            if (
+                isinstance(self.properties, _RecordTime)
+                and self.properties.milliseconds is not None
+            ):
+                document["record_time"] = self.properties.milliseconds
             document["received"] = True
         return _to_json(document)
 
@@ -72,17 +88,16 @@ class BrokerFields:
         """Read the stored form. Any other text has no fields, because anyone can send a header."""
         try:
             document = json.loads(text)
-            properties = _restored_table(document.get("properties", {}))
-            if "record_time" in document:
-                properties = _RecordTime(timestamp=int(document["record_time"]))
-            return cls(
+            fields = cls(
                 key=b64decode(document["key"]) if "key" in document else None,
                 tombstone=document.get("tombstone") is True,
                 headers=_restored_table(document.get("headers", {})),
-                properties=properties,
+                properties=_restored_table(document.get("properties", {})),
                 decoded_key=document.get("decoded_key"),
                 is_received=document.get("received") is True,
             )
+            time = document.get("record_time")
+            return fields if time is None else fields._with_record_time(int(time))
         except (ValueError, TypeError, AttributeError, KeyError, ArithmeticError, RecursionError):
             return cls()
 

@@ -62,6 +62,12 @@ def _new_id_number() -> int:
     return millis << 80 | noise | _VERSION_AND_VARIANT
 
 
+class _TimedHeaders(dict[str, str]):
+    """The headers that a handler gets for a Kafka record, whose time is not among them."""
+
+    record_time: int | None = None
+
+
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Message:
     """An encoded message, which is immutable from the producer to the consumers.
@@ -111,7 +117,10 @@ class Message:
         from postroom.broker_fields import BrokerFields  # noqa: PLC0415 - most messages have none
 
         text = self.headers.get(FIELDS)
-        return BrokerFields() if text is None else BrokerFields.from_header(text)
+        found = BrokerFields() if text is None else BrokerFields.from_header(text)
+        if isinstance(self.headers, _TimedHeaders):
+            return found._with_record_time(self.headers.record_time)  # noqa: SLF001
+        return found
 
     def __repr__(self) -> str:
         """Show the fields, except for the payload of a sensitive message."""

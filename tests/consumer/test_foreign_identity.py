@@ -30,6 +30,7 @@ from postroom import (
 )
 from postroom._internal.patterns import matches_pattern
 from postroom.broker import Sample
+from postroom.brokers.kafka.mapping import with_timestamp
 from postroom.codecs.decoding import TEXT_FIELDS
 from postroom.connections import sqlite3_transactions
 from postroom.consumer import Result
@@ -708,3 +709,34 @@ async def test_failed_messages_do_not_block_other_keys_in_broker_mode(simple, op
     await simple.consume(consumer, until=until(simple, events.Committed, 1))
 
     assert simple.effects() == [("good", 1)]
+
+
+@pytest.mark.parametrize("mode", MODES)
+async def test_rules_and_handlers_see_no_internal_header(simple, mode):
+    seen = []
+
+    def rule(delivery):
+        seen.append(dict(delivery.message.headers))
+        return "1"
+
+    rules = {"ids": rule, "key_from": rule, "version_from": rule}
+    consumer = bare_consumer(simple, mode=mode, **rules)
+
+    @consumer.on("queue")
+    def handle(received, context):
+        seen.extend([dict(received.headers), dict(context.message.headers)])
+
+    internal = {"postroom-destination": "queue", "x-postroom-default-version": "1"}
+    sent = Message(type="other", topic="orders", payload=b"{}", headers={"own": "1", **internal})
+    await simple.publish(sent)
+
+    await simple.consume(consumer, until=until(simple, events.Committed, 1))
+
+    assert [{"own", *internal} & headers.keys() for headers in seen] == [{"own"}] * 5
+
+
+def test_the_rules_of_a_stored_record_do_not_see_its_time(simple):
+    consumer = consumer_of(simple, key_from=lambda each: ",".join(each.message.headers))
+    stored = with_timestamp(foreign("created", "a", 1), 7)
+
+    assert Identifier(consumer).of_stored(stored).key == "kind"

@@ -6,7 +6,7 @@ from dataclasses import replace
 from datetime import datetime
 from typing import Any
 
-from postroom.broker_fields import BrokerFields, _RecordTime
+from postroom.broker_fields import BrokerFields
 from postroom.chain import has_cause_with_empty_key
 from postroom.codecs.keys import key_text
 from postroom.codecs.validation import check_header_name
@@ -38,13 +38,12 @@ def with_stored_fields(
         headers[name] = headers[name].replace("\0", "\\x00")  # a driver leaves NUL in the text
     message = replace(message, key=key, payload=b"" if given.payload is None else given.payload)
     earlier = _unchanged_part(earlier, message.with_headers(headers))
-    is_requested = not isinstance(properties, _RecordTime)
     fields = BrokerFields(
         key=record_key,
         decoded_key=decoded_key,
         tombstone=given.payload is None,
         headers=typed_headers,
-        properties=properties if isinstance(properties, Mapping) and is_requested else {},
+        properties=properties if isinstance(properties, Mapping) else {},
     )
     if fields := _merged(earlier, fields):
         if fields.tombstone and key is None and not fields.is_received:

@@ -1,15 +1,20 @@
 """A registered handler, with its options."""
 
+import re
 from collections.abc import Callable
 from dataclasses import dataclass
 from datetime import timedelta
 from typing import Any
 
+from postroom.chain import DESTINATION
 from postroom.codecs import decode
-from postroom.message import Codec, Message, MessageType
+from postroom.consumer.versions import DEFAULT_VERSION
+from postroom.message import FIELDS, Codec, Message, MessageType, _TimedHeaders
 from postroom.outbox import in_codec_thread
 
 Handler = Callable[[Any, Any], Any]
+_RECORD_TIME = re.compile(r'"record_time":(-?\d{1,19}),(?="received":true}$)')
+"""In `postroom-fields`; parsing that header for each record would be slow."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -44,10 +49,36 @@ class Registration:
         """Return the event that the handler takes; raises like `Handlers.of`."""
         if self.into is None:
             return private_copy(message)
+        if self.codec is not None:
+            message = without_internal_headers(message)
         return decode(message, self.into, max_bytes=max_bytes)
 
 
 def private_copy(message: Message) -> Message:
     """Return the message with headers whose changes reach no retry and no dead letter."""
+    visible = without_internal_headers(message)
+    if visible is message and isinstance(message.headers, dict):
+        return message.with_headers(message.headers.copy())
+    return visible
+
+
+def without_internal_headers(message: Message) -> Message:
+    """Return the message for a rule, codec or handler; the same object if nothing is hidden.
+
+    Programs hash, compare and forward all headers, so a new one would change their results.
+    """
     headers = message.headers
-    return message.with_headers(headers.copy()) if isinstance(headers, dict) else message
+    time = _RECORD_TIME.search(headers[FIELDS]) if FIELDS in headers else None
+    if time is None and DESTINATION not in headers and DEFAULT_VERSION not in headers:
+        return message
+    visible = dict(headers)
+    visible.pop(DESTINATION, None)
+    visible.pop(DEFAULT_VERSION, None)
+    if time is None:
+        return message.with_headers(visible)
+    timed = _TimedHeaders(visible)
+    timed.record_time = int(time[1])
+    timed[FIELDS] = time.string[: time.start()] + time.string[time.end() :]
+    if time.start() == 1:  # the time was the only field
+        del timed[FIELDS]
+    return message.with_headers(timed)

@@ -8,6 +8,7 @@ from postroom.broker_fields import BrokerFields
 from postroom.brokers.kafka import KafkaBroker
 from postroom.brokers.kafka.mapping import message_of, record_of, with_timestamp
 from postroom.codecs.encoding import encode, normalized
+from postroom.consumer.registration import private_copy
 from postroom.errors import NotAttempted, RefusedForGood, RefusedForNow
 from postroom.message import FIELDS
 from postroom.testing.conformance.broker_stage import receive
@@ -158,13 +159,18 @@ def test_a_header_with_nul_can_be_forwarded():
 
 
 @pytest.mark.parametrize("key", [b"k", b"\xff"])
-def test_a_records_time_is_sent_on_only_by_name(key):
-    received = with_timestamp(message_of("t", key, b"{}", [("postroom-id", b"1")]), 7)
+@pytest.mark.parametrize("headers", [[], [("hop", b"1")], [("record_time", None)]])
+def test_a_records_time_is_no_header_and_is_sent_on_only_by_name(key, headers):
+    plain = message_of("t", key, b"{}", [("postroom-id", b"1"), *headers])
+    received = private_copy(with_timestamp(plain, 7))
     properties = received.broker_fields.properties
 
     def sent_time(**options):
-        return encode(received, **options).broker_fields.properties.get("timestamp")
+        return record_of(encode(received, **options)).timestamp
 
-    assert properties == {"timestamp": 7}
-    assert (sent_time(), sent_time(properties=properties)) == (None, None)
+    assert (received, received.broker_fields) == (plain, plain.broker_fields)
+    assert properties["timestamp"] == 7
+    assert sent_time() == sent_time(properties=properties) == 0
+    assert sent_time(properties={**properties, "partition": 0}) == 0
+    assert sent_time(properties=properties | {"partition": 0}) == 0
     assert sent_time(properties={"timestamp": properties["timestamp"]}) == 7

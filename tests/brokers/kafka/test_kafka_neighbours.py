@@ -103,5 +103,6 @@ async def test_a_handler_reads_the_time_of_its_record(kitchen, log, mode):
 
     for received in kitchen.handled:
         [record] = everything(log.servers, received.topic)
-        assert received.broker_fields.properties == {"timestamp": record.timestamp()[1]}
+        assert received.broker_fields.properties["timestamp"] == record.timestamp()[1]
+        assert ("postroom-fields" in received.headers) == (received.topic == kitchen.baked)
     assert {received.broker_fields.key for received in kitchen.handled} == {None, b"\xff"}

@@ -2,7 +2,6 @@
 
 import json
 from collections.abc import Callable, Collection, Mapping
-from dataclasses import replace
 from datetime import datetime
 from functools import lru_cache
 from typing import Any, NamedTuple
@@ -10,7 +9,7 @@ from zlib import crc32
 
 from postroom._internal.clock import nearest_moment, to_micros
 from postroom._internal.cloudevents import OURS, SPECVERSION, Binding
-from postroom.broker_fields import BrokerFields, Value, _RecordTime
+from postroom.broker_fields import BrokerFields, Value
 from postroom.brokers.mapping import decode_text, invalid_unicode, is_binary
 from postroom.codecs import received
 from postroom.codecs.validation import MAX_KEY_BYTES
@@ -292,8 +291,7 @@ def message_of(
 def with_timestamp(message: Message, timestamp: int) -> Message:
     """Return a received message with its record's time, in milliseconds, as a property."""
     if FIELDS in message.headers:
-        properties = _RecordTime(timestamp=timestamp)
-        fields = replace(message.broker_fields, properties=properties).to_header()
+        fields = message.broker_fields._with_record_time(timestamp).to_header()  # noqa: SLF001
     else:  # the same text, at a tenth of the cost
         fields = f'{{"record_time":{timestamp},"received":true}}'
     return message.with_headers({**message.headers, FIELDS: fields})

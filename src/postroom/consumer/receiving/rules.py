@@ -21,7 +21,7 @@ from postroom.codecs.serializers import codec_of, field_value, has_default_value
 from postroom.consumer.attempts.rule_counts import RuleCounts, rule_title
 from postroom.consumer.options import ConsumerOptions
 from postroom.consumer.receiving.codec_choice import body_codec, key_codecs
-from postroom.consumer.registration import Registration
+from postroom.consumer.registration import Registration, without_internal_headers
 from postroom.consumer.result import Action
 from postroom.consumer.versions import DEFAULT_VERSION
 from postroom.errors import CodecUnavailable, Undecodable, UnknownType, printable
@@ -343,6 +343,10 @@ def as_sensitive(message: Message) -> Message:
 
 
 def _read(option: str, rule: Rule, delivery: Delivery, body: Body) -> object:
+    if (visible := without_internal_headers(delivery.message)) is not delivery.message:
+        from postroom.consumer.receiving import identity  # noqa: PLC0415 - it imports this module
+
+        delivery = identity.IdentifiedDelivery(delivery, visible)
     try:
         return rule.read(delivery, body) if isinstance(rule, FieldRule) else rule(delivery)
     except CodecUnavailable:
