@@ -286,14 +286,27 @@ async def test_a_rule_that_never_finds_its_field_gets_a_note_and_shows_in_rehear
     assert [f"{problem} 2 messages" in note for note in notes] == [True]
     assert any(problem in warning for warning in warnings(simple))
     assert (correct.failures, rule_warnings(correct)) == (0, [])
-    if option == "ids":
-        assert (misspelled.failures, rule_warnings(misspelled)) == (3, [])
-        assert problem in misspelled.types[0].error
-    else:
-        (warning,) = rule_warnings(misspelled)
-        assert misspelled.failures == 0
-        assert problem in warning
-        assert f"correct the field's name in `{option}`" in warning
+    (warning,) = rule_warnings(misspelled)
+    assert misspelled.failures == 0
+    assert problem in warning
+    assert f"correct the field's name in `{option}`" in warning
+
+
+@pytest.mark.parametrize(
+    "rule",
+    [
+        ids.header("ce-id"),
+        lambda each: each.message.headers["ce-source"] + each.message.headers["ce-id"],
+        lambda each: ids.position(each),  # noqa: PLW0108 - the function itself is not counted
+    ],
+)
+async def test_an_id_that_publishing_adds_does_not_fail_the_outboxs_sample(simple, rule):
+    with sqlite3_transactions(simple.path)() as connection:
+        SyncOutbox(simple.store).put(connection, order(), order())
+
+    rehearsal = await Operations(app_of(simple)).rehearse(consumers=[consumer_of(simple, ids=rule)])
+
+    assert [(row.result, row.states.total()) for row in rehearsal.types] == [("ok", 2)]
 
 
 @pytest.mark.parametrize("server", needed(rabbitmq_servers(), "RabbitMQ")[:1])

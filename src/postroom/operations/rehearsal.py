@@ -34,6 +34,7 @@ Verdict = Literal[
 _PASSING = frozenset({"ok", "duplicate", "ignored"})
 _CAP_ID_RULE = "ids.header('cap-msg-id')"
 """CAP sets this header on every message, so a sample without it is from other senders."""
+_UNLESS_PUBLISHED = "unless publishing adds that field, as only the outbox was sampled"
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -160,15 +161,12 @@ class Rehearser:
                 self._types[key] = replace(row, result="no_handler", error=error)
 
     def _report_useless_rules(self) -> None:
-        """Judge the rules by the outbox's messages, where no broker's sample can show them."""
+        """Only warn: the outbox's rows lack the headers and the position that publishing adds."""
         for consumer in filter(self._has_only_outbox_sample, self._receivers):
-            identifier = self._identifiers[consumer]
             if any(row.consumer == consumer.name for row in self._types.values()):
-                self._warn_of_useless_rules(consumer, identifier)
-            error = _id_rule_error(identifier)
-            for key, row in self._types.items():
-                if error and (row.consumer, row.result) == (consumer.name, "ok"):
-                    self._types[key] = replace(row, result="unidentified", error=error)
+                for stats in _useless_rules(self._identifiers[consumer]):
+                    text = f"{consumer.name}: {_advice_on(stats)}, {_UNLESS_PUBLISHED}"
+                    self._sources.warn("skip_advice", text)
 
     def _warn_of_useless_rules(self, consumer: Consumer, identifier: Identifier) -> None:
         for stats in _useless_rules(identifier):
