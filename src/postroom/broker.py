@@ -414,7 +414,7 @@ class Gap:
     end: int
     """The first deleted position, and the one after the last."""
     is_certain: bool = True
-    """False if the positions may have held messages that the group does not receive."""
+    """False if the positions may have held no message that the group receives."""
 
     @property
     def count(self) -> int:

@@ -2,11 +2,12 @@
 
 import asyncio
 import logging
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, closing
 from datetime import timedelta
 
 import pytest
 import redis
+from confluent_kafka import Consumer as KafkaConsumer
 from confluent_kafka import Producer, TopicPartition
 from confluent_kafka.admin import AdminClient
 
@@ -14,6 +15,7 @@ from postroom import Consumer, Message, Postroom, Source, ids
 from postroom.brokers.nats import NatsBroker
 from postroom.errors import StoreUnavailable
 from postroom.operations import Operations
+from postroom.operations.notices import counted
 from postroom.retry import Backoff, RetryPolicy
 from postroom.settings import Settings
 from postroom.stores.memory import MemoryStore
@@ -77,8 +79,12 @@ class Shop:
         status = await Operations(self.app).status(*([self.consumer] if named else []))
         return [finding.problem for finding in status.findings if "deleted" in finding.problem]
 
+    async def possible_losses(self, *, named=True):
+        status = await Operations(self.app).status(*([self.consumer] if named else []))
+        return [gap.count for gap in status.gaps if not gap.is_certain]
+
     def loss_of(self, count):
-        return [f"the broker deleted {count} unread messages of {self.topic}"]
+        return [f"the broker deleted {counted(count, 'unread message')} of {self.topic}"]
 
     async def recorded(self):
         return [
@@ -96,6 +102,13 @@ class KafkaShop(Shop):
         admin = AdminClient({"bootstrap.servers": self.log.servers})
         for future in admin.delete_records([TopicPartition(self.topic, 0, -1)]).values():
             await asyncio.to_thread(future.result, 20)
+
+    async def commit(self, offset, topic=None):
+        """Commit as another client, or an older release, does."""
+        config = {"bootstrap.servers": self.log.servers, "group.id": f"{self.log.prefix}billing"}
+        with closing(KafkaConsumer(config)) as client:
+            offsets = [TopicPartition(topic or self.topic, 0, offset)]
+            await asyncio.to_thread(client.commit, offsets=offsets, asynchronous=False)
 
     def committed(self):
         return asyncio.to_thread(
@@ -256,6 +269,47 @@ async def test_kafka_transaction_markers_are_no_gap(kafka):
     assert (len(kafka.handled), await kafka.losses()) == (3, [])
 
 
+async def test_kafka_offset_at_a_deleted_marker_is_no_certain_loss(kafka):
+    producer = Producer({"bootstrap.servers": kafka.log.servers, "transactional.id": kafka.topic})
+    producer.init_transactions(30)
+    producer.begin_transaction()
+    producer.produce(kafka.topic, b"{}")
+    producer.commit_transaction(30)
+    await kafka.commit(1)
+
+    async def is_marker_deleted():  # Kafka writes it after the commit has returned
+        await kafka.delete_all()
+        return await kafka.losses() or await kafka.possible_losses()
+
+    await until(is_marker_deleted)
+    assert (await kafka.losses(), await kafka.possible_losses()) == ([], [1])
+
+    async with kafka.running():
+        await until(kafka.recorded)
+    assert (await kafka.losses(), await kafka.possible_losses()) == ([], [1])
+
+
+async def test_kafka_first_record_is_no_marker(kafka):
+    await kafka.commit(0)
+    await kafka.send(1)
+    await kafka.delete_all()
+
+    assert await kafka.losses() == kafka.loss_of(1)
+
+
+async def test_kafka_offset_in_a_topic_that_may_be_unused_is_no_certain_loss(kafka):
+    await kafka.consume_one()
+    kafka.topic = make_topic(kafka.log.servers, f"{kafka.topic}-unused")
+    await kafka.commit(0)
+    await kafka.send(10)
+    await kafka.delete_all()
+
+    assert await kafka.losses() == await kafka.losses(named=False) == []
+    assert (await kafka.possible_losses(), await kafka.possible_losses(named=False)) == ([], [10])
+    kafka.declare()
+    assert await kafka.losses() == kafka.loss_of(10)
+
+
 @pytest.mark.soak
 async def test_kafka_gap_of_a_running_consumer_that_has_stopped_fetching(kafka):
     await kafka.send(5000)
@@ -349,6 +403,38 @@ async def test_nats_deletions_of_other_subjects_are_no_certain_loss(nats):
     (warning,) = [notice.message for notice in status.warnings if notice.code == "possible_gap"]
     assert warning.startswith("group billing: the broker deleted 10 messages beyond its position")
     assert await nats.losses() == []
+
+
+@pytest.mark.parametrize("has_checkpoint", [False, True])
+async def test_nats_replay_of_another_group_is_no_certain_loss(nats, has_checkpoint):
+    broker = nats.broker
+    await broker.apply_topology({"mail": [nats.topic]})
+    if has_checkpoint:
+        broker.report_gaps("billing", asyncio.Queue().put)
+    await nats.send(1)
+    async with broker.subscribe([nats.topic], group="billing", prefetch=1) as deliveries:
+        await (await anext(deliveries)).ack()
+    async with broker.subscribe([nats.topic], group="mail", prefetch=1) as deliveries:
+        await (await anext(deliveries)).reject("it fails")
+    assert await broker.replay_dead("mail") == 1
+
+    async def billing_gaps():
+        (queue,) = [queue for queue in await broker.queues() if queue.group == "billing"]
+        return [(gap.count, gap.is_certain) for gap in queue.gaps]
+
+    await nats.limit(1)
+    await nats.send(1)
+    assert await billing_gaps() == [(1, False)]
+    await nats.send(10)
+    assert await billing_gaps() == [(11, True)]
+
+
+async def test_nats_single_message_of_a_shared_stream_is_a_loss(nats):
+    await nats.broker.apply_topology({"mail": [nats.topic]})
+    await nats.limit(1)
+    await nats.send(2)
+
+    assert nats.loss_of(1)[0] in await nats.losses()
 
 
 async def test_nats_knows_the_pending_messages_of_a_filter(nats):

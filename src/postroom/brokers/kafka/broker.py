@@ -27,6 +27,7 @@ from postroom._internal.external import Published
 from postroom._internal.store_clock import store_now
 from postroom._internal.tasks import timeout_after
 from postroom.broker import (
+    ALL_TOPICS,
     APPLY,
     BrokerFeatures,
     Delivery,
@@ -434,17 +435,21 @@ class KafkaBroker:
         queues, deleted = await asyncio.to_thread(
             read_backlog, config, group, partitions, dead, starts=starts, timeout=self._timeout
         )
-        gaps = await self._gaps(group, deleted) if deleted else ()
+        # A group keeps its offsets in a topic whose handler was removed.
+        is_subscribed = bool(topics) or sum(queue.topic != ALL_TOPICS for queue in queues) == 1
+        gaps = await self._gaps(group, deleted, is_subscribed=is_subscribed) if deleted else ()
         return [
             replace(queue, gaps=tuple(gap for gap in gaps if gap.topic == queue.topic))
             for queue in queues
         ]
 
-    async def _gaps(self, group: str, deleted: Sequence[Deleted]) -> list[Gap]:
+    async def _gaps(
+        self, group: str, deleted: Sequence[Deleted], *, is_subscribed: bool
+    ) -> list[Gap]:
         """Return the gaps, except those behind a commit for an earlier topic of the same name."""
         topics, _ = await self._describe({key[0] for key, _, _ in deleted})
         return [
-            gap_of(group, key, topic.id, offsets)
+            gap_of(group, key, topic.id, offsets, is_subscribed=is_subscribed)
             for key, offsets, metadata in deleted
             if (topic := topics.get(key[0])) and not is_stale_commit(metadata, topic.id)
         ]

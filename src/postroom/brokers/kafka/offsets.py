@@ -72,11 +72,22 @@ def retained_offsets(
     return {key: range(first[key], end[key]) for key in keys}
 
 
-def gap_of(group: str, key: PartitionId, topic_id: str, offsets: range) -> Gap:
-    """Return the gap of a partition's deleted offsets."""
+def gap_of(
+    group: str, key: PartitionId, topic_id: str, offsets: range, *, is_subscribed: bool = True
+) -> Gap:
+    """Return the gap of deleted offsets; `is_subscribed` if the group is known to read them."""
     topic, number = key
     log = f"partition {number} of {topic} (id {topic_id})"
-    return Gap(group=group, topic=topic, log=log, start=offsets.start, end=offsets.stop)
+    # Most clients commit the offset after a transaction's last record, which is its marker.
+    may_be_marker = len(offsets) == 1 and offsets.start > 0
+    return Gap(
+        group=group,
+        topic=topic,
+        log=log,
+        start=offsets.start,
+        end=offsets.stop,
+        is_certain=is_subscribed and not may_be_marker,
+    )
 
 
 def _look_up(

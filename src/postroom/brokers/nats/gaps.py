@@ -9,7 +9,7 @@ import asyncio
 import json
 from collections.abc import AsyncIterator, Awaitable, Callable, Mapping, Sequence
 from contextlib import asynccontextmanager, suppress
-from dataclasses import asdict, dataclass
+from dataclasses import asdict, dataclass, replace
 from hashlib import sha256
 from typing import Any, Self
 
@@ -42,13 +42,15 @@ class Checkpoint:
     last: int
     returned: int = 0
     """The unacknowledged messages, if a consumer has written this while it left."""
+    removed_letters: int = 0
+    """See `GroupState`; 0 if their replays may lie beyond `position`."""
 
     @classmethod
     def parse(cls, data: bytes) -> Self | None:
         """Return None for a record that another program wrote."""
         with suppress(ValueError, TypeError, KeyError):
             fields = json.loads(data)
-            names = "position", "deliveries", "pending", "last", "returned"
+            names = "position", "deliveries", "pending", "last", "returned", "removed_letters"
             return cls(consumers=fields["consumers"], **{name: int(fields[name]) for name in names})
         return None
 
@@ -61,6 +63,8 @@ class GroupState:
     group: str
     stream: Info
     consumers: Sequence[Info]
+    removed_letters: int = 0
+    """How many dead letters of all groups are gone; each may have been replayed into the stream."""
 
     def gaps(self, earlier: Checkpoint | None, *, is_reading: bool) -> list[Gap]:
         """Return the losses since the checkpoint; `is_reading` if a consumer has been running."""
@@ -69,6 +73,7 @@ class GroupState:
             return []  # compaction
         if earlier is None or not self._follows(earlier):
             gap = self._gap(max(self._delivered), self._deleted)
+            gap = replace(gap, is_certain=gap.count > self._other_replays(0))
             return [gap] if self._receives_everything and gap.count > 0 else []
         delivered = self._deliveries - earlier.deliveries
         position = earlier.position
@@ -78,7 +83,8 @@ class GroupState:
         gaps = []
         if has_limits and not delivered and self._deleted >= position:
             gaps.append(self._gap(position - earlier.returned, position))
-        if self._receives_everything:
+        replays = self._other_replays(earlier.removed_letters)
+        if self._receives_everything and end - position > replays:
             gaps.append(self._gap(position, end))
         elif has_limits:
             # Only the messages that the server counted as pending are known to be the group's.
@@ -100,6 +106,7 @@ class GroupState:
             pending=pending,
             last=last,
             returned=self._total("num_ack_pending") if is_leaving else 0,
+            removed_letters=0 if pending else self.removed_letters,
         )
 
     @property
@@ -109,6 +116,11 @@ class GroupState:
 
     def _follows(self, earlier: Checkpoint) -> bool:
         return earlier.consumers == self._digest and earlier.deliveries <= self._deliveries
+
+    def _other_replays(self, earlier_letters: int) -> int:
+        """Return at most how many messages were for another group alone."""
+        is_shared = self.stream["state"]["consumer_count"] > len(self.consumers)
+        return max(self.removed_letters - earlier_letters, 0) if is_shared else 0
 
     def _total(self, name: str) -> int:
         return sum(int(consumer[name]) for consumer in self.consumers)
@@ -166,6 +178,11 @@ async def read_checkpoint(api: JetStream, names: Names, group: str) -> Checkpoin
 async def read_state(api: JetStream, parts: Sequence[Names], group: str) -> GroupState | None:
     """Return None if a part is missing or forbidden. Raises BrokerUnavailable."""
     name = parts[0].consumed_stream
+    removed_letters = 0
+    # First, so that a checkpoint counts no replay beyond its position.
+    with suppress(NotPermitted):
+        if name == parts[0].stream and (dead := await api.stream(parts[0].dead)):
+            removed_letters = int(dead["state"]["last_seq"]) - int(dead["state"]["messages"])
     try:
         stream = await api.stream(name)
         consumers = [await api.consumer(name, part.consumer(group)) for part in parts]
@@ -173,7 +190,7 @@ async def read_state(api: JetStream, parts: Sequence[Names], group: str) -> Grou
         return None
     if stream is None or None in consumers:
         return None
-    return GroupState(parts[0], group, stream, list(filter(None, consumers)))
+    return GroupState(parts[0], group, stream, list(filter(None, consumers)), removed_letters)
 
 
 async def current_gaps(api: JetStream, parts: Sequence[Names], group: str) -> tuple[Gap, ...]:

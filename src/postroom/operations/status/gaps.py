@@ -13,7 +13,7 @@ from postroom.operations.status.model import Status
 from postroom.operations.status.problems import ProblemCode, StatusFinding
 
 POSSIBLE_GAP = "possible_gap"
-"""The code of the warning for a gap that may consist of other groups' messages."""
+"""The code of the warning for a gap that may hold no message of its group."""
 
 
 def find_gaps(
@@ -48,7 +48,7 @@ def gap_notices(status: Status, sources: Sources) -> Iterator[Notice]:
         consumer = consumer_of_group(sources.postroom.name, group)
         message = (
             f"group {group}: the broker deleted {counted(count, 'message')} beyond its position, "
-            f"some of which may have been of {topic} ({_repair(consumer)}; then clear this with "
+            f"which may include unread ones of {topic} ({_repair(consumer)}; then clear this with "
             f"`postroom reconcile {CONSUMER_PATH} --from {consumer} --clear-gaps`)"
         )
         yield Notice(code=POSSIBLE_GAP, message=message)
