@@ -8,11 +8,12 @@ from typing import Any
 
 from postroom.chain import DESTINATION
 from postroom.codecs import decode
-from postroom.consumer.versions import DEFAULT_VERSION
 from postroom.message import FIELDS, Codec, Message, MessageType, _TimedHeaders
 from postroom.outbox import in_codec_thread
 
 Handler = Callable[[Any, Any], Any]
+DEFAULT_VERSION = "x-postroom-default-version"
+"""The header that repeats a version which the producer has omitted, and a class's default gave."""
 _RECORD_TIME = re.compile(r'"record_time":(-?\d{1,19}),(?="received":true}$)')
 """In `postroom-fields`; parsing that header for each record would be slow."""
 

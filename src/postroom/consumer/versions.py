@@ -12,6 +12,7 @@ from postroom._internal.clock import check_span
 from postroom._internal.durations import convert_durations
 from postroom._internal.reserved_rows import AWAITS_VERSION
 from postroom.connections.transaction import JoinedTransaction
+from postroom.consumer.registration import DEFAULT_VERSION
 from postroom.errors import printable
 from postroom.message import Message
 from postroom.outcome import Retry
@@ -20,8 +21,6 @@ from postroom.store import Writer
 FIRST_GAP_RETRY = timedelta(milliseconds=250)
 """The delay before the first retry of a message that waits for the previous version."""
 
-DEFAULT_VERSION = "x-postroom-default-version"
-"""The header that repeats a version which the producer has omitted, and a class's default gave."""
 
 _WAIT = re.compile(r", since (\S+)(?: \(([\d.]+) s of patience used by (\S+)\))?")
 _LOWEST, _HIGHEST = -(2**63), 2**63 - 1

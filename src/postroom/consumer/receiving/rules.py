@@ -21,9 +21,8 @@ from postroom.codecs.serializers import codec_of, field_value, has_default_value
 from postroom.consumer.attempts.rule_counts import RuleCounts, rule_title
 from postroom.consumer.options import ConsumerOptions
 from postroom.consumer.receiving.codec_choice import body_codec, key_codecs
-from postroom.consumer.registration import Registration, without_internal_headers
+from postroom.consumer.registration import DEFAULT_VERSION, Registration, without_internal_headers
 from postroom.consumer.result import Action
-from postroom.consumer.versions import DEFAULT_VERSION
 from postroom.errors import CodecUnavailable, Undecodable, UnknownType, printable
 from postroom.ids import FieldRule, Rule, every_delivery, native, own
 from postroom.message import (
