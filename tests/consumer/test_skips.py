@@ -286,10 +286,14 @@ async def test_a_rule_that_never_finds_its_field_gets_a_note_and_shows_in_rehear
     assert [f"{problem} 2 messages" in note for note in notes] == [True]
     assert any(problem in warning for warning in warnings(simple))
     assert (correct.failures, rule_warnings(correct)) == (0, [])
-    (warning,) = rule_warnings(misspelled)
-    assert misspelled.failures == 0
-    assert problem in warning
-    assert f"correct the field's name in `{option}`" in warning
+    if option == "ids":
+        assert (misspelled.failures, rule_warnings(misspelled)) == (3, [])
+        assert problem in misspelled.types[0].error
+    else:
+        (warning,) = rule_warnings(misspelled)
+        assert misspelled.failures == 0
+        assert problem in warning
+        assert f"correct the field's name in `{option}`" in warning
 
 
 @pytest.mark.parametrize(

@@ -34,6 +34,7 @@ Verdict = Literal[
 _PASSING = frozenset({"ok", "duplicate", "ignored"})
 _CAP_ID_RULE = "ids.header('cap-msg-id')"
 """CAP sets this header on every message, so a sample without it is from other senders."""
+_BODY_RULE = "ids.body("
 _UNLESS_PUBLISHED = "unless publishing adds that field, as only the outbox was sampled"
 
 
@@ -161,11 +162,19 @@ class Rehearser:
                 self._types[key] = replace(row, result="no_handler", error=error)
 
     def _report_useless_rules(self) -> None:
-        """Only warn: the outbox's rows lack the headers and the position that publishing adds."""
+        """Judge by the outbox's rows: they have the published body, but not all its headers."""
         for consumer in filter(self._has_only_outbox_sample, self._receivers):
-            if any(row.consumer == consumer.name for row in self._types.values()):
-                for stats in _useless_rules(self._identifiers[consumer]):
-                    text = f"{consumer.name}: {_advice_on(stats)}, {_UNLESS_PUBLISHED}"
+            rows = {key: row for key, row in self._types.items() if row.consumer == consumer.name}
+            for stats in _useless_rules(self._identifiers[consumer]) if rows else ():
+                advice = _advice_on(stats)
+                if _fails_rehearsal(stats) and stats.rule.startswith(_BODY_RULE):
+                    self._types |= {
+                        key: replace(row, result="unidentified", error=advice)
+                        for key, row in rows.items()
+                        if row.result == "ok"
+                    }
+                else:
+                    text = f"{consumer.name}: {advice}, {_UNLESS_PUBLISHED}"
                     self._sources.warn("skip_advice", text)
 
     def _warn_of_useless_rules(self, consumer: Consumer, identifier: Identifier) -> None:
