@@ -1,6 +1,5 @@
 """Build the librdkafka configuration, and check the properties that a user passes through."""
 
-import logging
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass
 from datetime import timedelta
@@ -10,17 +9,13 @@ from typing import Any
 from confluent_kafka import KafkaException, Producer
 
 from postroom._internal.redact import redacted
+from postroom.brokers.kafka.client_log import client_logger
 from postroom.brokers.kafka.errors import error_of
 from postroom.brokers.kafka.url import PASSWORD, USERNAME, KafkaUrl
 from postroom.brokers.tls import Tls
 
 MECHANISMS = ("PLAIN", "SCRAM-SHA-256", "SCRAM-SHA-512", "OAUTHBEARER")
 
-_logger = logging.getLogger("postroom.kafka.client")
-# All clients share one configuration, so each consumer would say that it ignores the partitioner.
-_logger.addFilter(lambda record: "partitioner is a producer property" not in record.getMessage())
-"""Receives librdkafka's own log; silent unless the application configures logging."""
-_logger.addHandler(logging.NullHandler())
 _ALIASES = {
     "auto.commit.enable": "enable.auto.commit",
     "compression.codec": "compression.type",
@@ -149,7 +144,7 @@ def _token(callback: Callable[[str], object], setting: str) -> object:
         return callback(setting)
     except Exception as error:
         # The client discards the exception.
-        _logger.warning("oauth_cb failed: %s", redacted(repr(error)))
+        client_logger.warning("oauth_cb failed: %s", redacted(repr(error)))
         raise
 
 
@@ -225,7 +220,7 @@ def client_config(url: KafkaUrl, security: Security) -> dict[str, Any]:
         "bootstrap.servers": url.place,
         "client.id": "postroom",
         "security.protocol": protocol.lower(),
-        "logger": _logger,
+        "logger": client_logger,
         "log_level": 4,
         "allow.auto.create.topics": False,
         # Reconnect within a second of a broker's restart.
