@@ -44,11 +44,11 @@ PASSED    := build/check
 SKIP_CORE  = $(if $(AFTER_CORE),--progress=$(PASSED)/$@)
 
 # ONLY names a part. For `make soak`, any other value selects tests by name (pytest -k).
-SOAK_PARTS   := static sweep tests lab
+SOAK_PARTS   := static sweep tests lab month
 PYTHONS      := python3.12 python3.13 python3.14
 SQLITES      := sqlite-oldest sqlite-newest
 MATRIX_PARTS := $(PYTHONS) $(SQLITES) lowest rabbitmq3 windows fuzz
-SOAK   := $(if $(ONLY),$(or $(filter $(SOAK_PARTS),$(ONLY)),matching),static lab-sweep tests)
+SOAK   := $(if $(ONLY),$(or $(filter $(SOAK_PARTS),$(ONLY)),matching),static lab-sweep month tests)
 MATRIX := $(or $(patsubst sqlite,$(SQLITES),$(patsubst python,$(PYTHONS),$(ONLY))),$(MATRIX_PARTS))
 
 # What has passed in the last run with this ONLY; RESUME=1 does not run it again.
@@ -59,13 +59,17 @@ RERUN    = RERUN="make $(TIER)$(if $(ONLY), ONLY='$(ONLY)') RESUME=1"
 TIER     = $(firstword $(subst -, ,$@))
 
 .DEFAULT_GOAL := help
-.PHONY: help demo setup fmt lint mypy types imports servers core-servers collect core unit crash docs site test check rest soak matrix coverage dist workflows hooks bench clean
+.PHONY: help demo example setup fmt lint mypy types imports servers core-servers example-servers collect core unit crash docs site test check rest soak matrix coverage dist workflows hooks bench clean
 
 help: ## Show this list
 	@awk 'BEGIN {FS = ":.*## "} /^[a-z]+:.*## / {printf "  make %-10s %s\n", $$1, $$2}' $(MAKEFILE_LIST)
 
 demo: $(DEMO) ## Kill and freeze the processes of a small shop, with and without Postroom
 	@$(BIN)/postroom lab --seconds 5 $(addprefix --only=,$(DEMO_SCENARIOS) storm naive)
+
+example: ## Run examples/two_services on real servers until Ctrl-C; ARGS='--seconds 60' stops it
+	@$(MAKE) --no-print-directory --jobs 2 $(DEV) example-servers
+	@exec $(BIN)/python -m tests.deployment $(ARGS)
 
 setup: $(DEV) $(BUILT) $(PARSER) ## Set up .venv with everything that working on Postroom needs
 
@@ -91,6 +95,9 @@ servers: ## Install the servers that the tests start (Debian, as root)
 
 core-servers:
 	@.ci/servers core
+
+example-servers:
+	@.ci/servers example
 
 # Compiles the tests and what they import once; otherwise all workers do that at the same time.
 # Importing the modules is enough, so the options match no test.
@@ -152,12 +159,16 @@ soak-lab:
 soak-lab-sweep:
 	@$(RERUN) BESIDE=soak-sweep .ci/steps soak-lab
 
+# A month needs both cores, so one runs at a time.
+soak-month:
+	@$(BIN)/pytest $(RECORD) --capture=no -m month tests/deployment
+
 soak-tests:
 	@.ci/apicurio
 	@.ci/debezium
 	@.ci/spring-amqp
 	@.ci/nestjs
-	@$(SOAK_TESTS) -m "soak and not lab and not background"
+	@$(SOAK_TESTS) -m "soak and not lab and not month and not background"
 
 # pytest exits with 5 if it selects no test.
 soak-matching:
@@ -166,7 +177,7 @@ soak-matching:
 	@.ci/spring-amqp
 	@.ci/nestjs
 	@$(SOAK_LAB) -k "$(ONLY)"; codes=$$?; \
-	$(SOAK_TESTS) -m "soak and not lab" -k "$(ONLY)"; \
+	$(SOAK_TESTS) -m "soak and not lab and not month" -k "$(ONLY)"; \
 	case $$codes$$? in \
 	  55) echo "No soak test matches ONLY=$(ONLY). Name a server, such as kafka, or a part: $(SOAK_PARTS)."; false;; \
 	  [05][05]) ;; \
@@ -193,7 +204,7 @@ matrix-lowest: matrix-%:
 	.ci/variant $* $(RECORD) $(PARALLEL) -m "not soak and not crash and not slow"
 
 matrix-rabbitmq3: $(BUILT)
-	.ci/variant rabbitmq3 $(RECORD) -n $(WORKERS) --dist loadgroup -m "not lab" -k "rabbitmq and not uvloop"
+	.ci/variant rabbitmq3 $(RECORD) -n $(WORKERS) --dist loadgroup -m "not lab and not month" -k "rabbitmq and not uvloop"
 
 # The other tests' conftest.py needs POSIX.
 matrix-windows:

@@ -60,7 +60,6 @@ class Prometheus:
 @contextmanager
 def scraping(folder, urls, *, intervals=EVERY_SECOND):
     """Run a Prometheus that scrapes these URLs and evaluates the alert rules."""
-    port = free_port()
     config = {
         "global": intervals,
         "rule_files": ["alerts.yml"],
@@ -73,6 +72,13 @@ def scraping(folder, urls, *, intervals=EVERY_SECOND):
     }
     folder.mkdir()
     (folder / "alerts.yml").write_text(ALERTS)
+    with running(folder, config, free_port()) as server:
+        yield server
+
+
+@contextmanager
+def running(folder, config, port):
+    """Run a Prometheus with this configuration, and its files in `folder`."""
     (folder / "prometheus.yml").write_text(json.dumps(config))
     command = [
         program("prometheus"),

@@ -1,0 +1,1 @@
+"""Invoices each order, and charges the customer."""

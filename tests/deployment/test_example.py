@@ -1,0 +1,158 @@
+"""examples/two_services runs the same with and without containers, and as its pages say."""
+
+import json
+import re
+import shlex
+import shutil
+import subprocess
+import sys
+import textwrap
+from pathlib import Path
+
+import pytest
+
+from postroom.lab.servers import rabbitmq
+from tests.deployment import compose
+from tests.docs.test_docs import blocks, environment, matches, refused, run_console
+from tests.observe.prometheus import ALERTS, program, promtool
+from tests.support.servers import missing
+
+README = "examples/two_services/README.md"
+GUIDE = "docs/guides/servers.md"
+ADDRESSES = {"shop-db:5432": 1, "billing-db:5432": 2, "rabbitmq:5672": 3, "payments:8000": 4}
+HOST = compose.Host(ADDRESSES, alerts=Path("/alerts"))
+BUILT = [*compose.JOBS, *compose.PROCESSES]
+
+
+def test_make_example_starts_every_service():
+    images = {name: s["image"] for name, s in compose.SERVICES.items() if name not in BUILT}
+
+    assert compose.DATABASES == ["shop-db", "billing-db"]
+    assert images.keys() == {*compose.DATABASES, "rabbitmq", "prometheus"}
+    assert images["rabbitmq"] == "rabbitmq:4"
+
+
+@pytest.mark.parametrize("name", BUILT)
+def test_a_service_differs_from_its_container_only_in_addresses(name):
+    service = compose.SERVICES[name]
+    port = compose.container_port(name) if name in compose.PROCESSES else None
+    variables = json.dumps(HOST.variables(name))
+    for address, local_port in ADDRESSES.items():
+        assert address not in variables
+        variables = variables.replace(f"127.0.0.1:{local_port}", address)
+    command = [word.replace("127.0.0.1", "0.0.0.0") for word in HOST.command(name, port)]  # noqa: S104
+
+    assert json.loads(variables) == service.get("environment", {})
+    assert command == shlex.split(service["command"])
+    # Any other key, such as `entrypoint` or `env_file`, would apply only to the container.
+    assert service.keys() <= {
+        *("build", "command", "environment", "healthcheck", "deploy", "ports", "volumes"),
+        *("depends_on", "restart", "stop_grace_period"),
+    }
+
+
+def test_the_image_sets_no_variable_that_make_example_lacks():
+    dockerfile = (compose.EXAMPLE / "Dockerfile").read_text()
+
+    assert re.findall(r"^(?:ENV|ENTRYPOINT) (.+)$", dockerfile, re.MULTILINE) == [
+        f"{name}={value}" for name, value in compose.IMAGE_VARIABLES.items()
+    ]
+
+
+def test_the_commands_of_the_services_exist():
+    commands = [compose.SERVICES[name]["command"] for name in BUILT]
+    lines = re.findall(r'postroom [a-z][^"\n]*', "\n".join(commands))
+
+    assert len(lines) == 8
+    assert [refused(line) for line in lines] == [""] * 8
+
+
+def test_prometheus_scrapes_every_worker_and_monitor():
+    scraped = {
+        name: discovery["port"]
+        for job in compose.PROMETHEUS["scrape_configs"]
+        for discovery in job["dns_sd_configs"]
+        for name in discovery["names"]
+    }
+
+    exporters = [
+        name for name in compose.PROCESSES if name.endswith(("-relay", "-worker", "-monitor"))
+    ]
+    assert scraped == {name: compose.container_port(name) for name in exporters}
+
+
+def test_the_guide_quotes_the_example():
+    source = "\n".join(path.read_text() for path in compose.EXAMPLE.glob("*/*.py"))
+    quotes = [block.text for block in blocks(GUIDE) if block.language == "python"]
+
+    assert quotes
+    for quote in quotes:
+        assert textwrap.indent(quote, "    ") in source
+
+
+@pytest.mark.soak
+def test_compose_accepts_the_file():
+    if shutil.which("micromamba") is None:
+        missing("Docker Compose, which micromamba fetches,")
+    fetch = [compose.ROOT / ".ci" / "conda", "docker-compose", "5"]
+    prefix = subprocess.run(fetch, stdout=subprocess.PIPE, text=True, check=True).stdout.strip()
+    command = [f"{prefix}/bin/docker-compose", "config", "--format", "json"]
+
+    output = subprocess.run(command, cwd=compose.EXAMPLE, stdout=subprocess.PIPE, check=True).stdout
+
+    services = json.loads(output)["services"]
+    assert services.keys() == compose.SERVICES.keys()
+    for name in BUILT:
+        assert services[name]["command"] == shlex.split(compose.SERVICES[name]["command"])
+        assert services[name].get("environment") == compose.SERVICES[name].get("environment")
+
+
+@pytest.mark.soak
+def test_prometheus_accepts_its_configuration(tmp_path):
+    (tmp_path / "postroom.yml").write_text(ALERTS)
+    config = (compose.EXAMPLE / "prometheus.yml").read_text().replace("/alerts", str(tmp_path))
+    (tmp_path / "prometheus.yml").write_text(config)
+
+    promtool("check", "config", "prometheus.yml", cwd=tmp_path)
+
+
+@pytest.mark.soak
+def test_the_tests_of_the_example_pass(tmp_path, monkeypatch):
+    *_, tests = blocks(README)
+    monkeypatch.setenv("PYTEST_DISABLE_PLUGIN_AUTOLOAD", "1")
+
+    run_console(tests.text, shutil.copytree(compose.EXAMPLE, tmp_path / "example"))
+
+
+@pytest.mark.soak
+@pytest.mark.slow
+@pytest.mark.timeout(400)
+def test_make_example_and_the_commands_of_the_readme(tmp_path):
+    if rabbitmq.installed() is None:
+        missing("RabbitMQ")
+    program("prometheus")
+    command = [sys.executable, "-m", "tests.deployment", "--logs", tmp_path]
+    options = {"cwd": compose.ROOT, "env": environment(), "stdout": subprocess.PIPE, "text": True}
+    with subprocess.Popen(command, **options) as example:
+        try:
+            printed = ""
+            while "Ctrl-C" not in printed:
+                line = example.stdout.readline()
+                assert line, printed
+                printed += line
+            shown = next(blocks(GUIDE)).text.removeprefix("$ make example\n")
+            assert matches(shown, printed), printed
+            shop = re.search(r"(http://\S+)/docs", printed)[1]
+            payments = re.search(r"(http://\S+)/charges", printed)[1]
+            _, order, failure, _ = blocks(README)
+            text = (order.text + failure.text).replace("http://127.0.0.1:8000", shop)
+            text = text.replace("http://127.0.0.1:8001", payments)
+            text = text.replace("$ postroom", f"$ . {tmp_path}/billing-worker.env && postroom")
+            # A busy machine needs longer than a reader's.
+            text = text.replace("sleep 2", "sleep 10").replace("curl", "curl --noproxy '*'")
+            run_console(text, compose.EXAMPLE)
+        finally:
+            example.terminate()
+            example.communicate()
+
+    assert example.returncode == 0
