@@ -142,6 +142,7 @@ nav:
       - contributing/testing.md
       - contributing/simulation.md
       - contributing/lab.md
+      - contributing/month.md
       - contributing/benchmarks.md
       - contributing/private-names.md
       - contributing/releasing.md

@@ -32,7 +32,7 @@ jobs:
         target: >-
           ${{ fromJSON(contains(fromJSON('["push", "pull_request"]'), github.event_name)
           && '["demo check", "soak-static", "dist", "workflows"]'
-          || '["soak ONLY=static", "soak ONLY=sweep", "soak ONLY=tests", "soak ONLY=lab",
+          || '["soak ONLY=static", "soak ONLY=sweep", "soak ONLY=tests", "soak ONLY=lab", "soak ONLY=month",
           "matrix ONLY=python", "matrix ONLY=sqlite", "matrix ONLY=lowest", "matrix ONLY=rabbitmq3",
           "matrix ONLY=windows", "matrix ONLY=fuzz", "coverage"]') }}
     env:

@@ -2,7 +2,6 @@
 
 import asyncio
 import os
-import shutil
 import subprocess
 import sys
 from contextlib import ExitStack, asynccontextmanager, closing
@@ -20,8 +19,8 @@ from tests.compat.recordings import load, releases_with
 from tests.compat.task_traffic import FAILING_EVERY, Tasks
 from tests.support import mysql
 from tests.support.postgresql import database
+from tests.support.releases import unpack_source
 from tests.support.servers import (
-    missing,
     mysql_servers,
     nats_servers,
     needed,
@@ -53,12 +52,7 @@ def each_release_and_server(releases, servers):
 @pytest.fixture
 def old_source(release, tmp_path):
     """The code of a release, from git."""
-    commit = (release / "COMMIT").read_text().strip()
-    command = ["git", "archive", "--output", tmp_path / "release.zip", commit, "src"]
-    if subprocess.run(command, cwd=ROOT, check=False).returncode:
-        missing(f"the git history with commit {commit}")
-    shutil.unpack_archive(tmp_path / "release.zip", tmp_path)
-    return tmp_path / "src"
+    return unpack_source(release.name, tmp_path)
 
 
 class Deployment:

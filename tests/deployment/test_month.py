@@ -1,0 +1,256 @@
+"""An ordinary month of examples/two_services, with two of every process.
+
+The logs and the table of sizes stay in build/month/.
+"""
+
+import os
+import re
+import shutil
+from collections import defaultdict
+from contextlib import ExitStack
+
+import pytest
+
+from postroom.lab.servers import kafka, rabbitmq
+from postroom.lab.servers.postgresql import free_port
+from tests.deployment import compose
+from tests.deployment.deployment import Deployment
+from tests.deployment.ledger import NET_CENTS, Customers, PaymentService
+from tests.deployment.month import (
+    ABOUT_EXISTING_QUEUE,
+    INBOX_RETENTION,
+    ORDERS_PER_SECOND,
+    PRUNE_INTERVAL,
+    RETENTION_VARIABLES,
+    SCRAPE_INTERVAL,
+    SENT_RETENTION,
+    SITECUSTOMIZE,
+    Month,
+    shortened,
+)
+from tests.observe import prometheus
+from tests.support.releases import unpack_source
+from tests.support.servers import missing
+
+pytestmark = [pytest.mark.soak, pytest.mark.month, pytest.mark.timeout(1200)]
+
+LAST_RELEASE = "0.6.0"
+CALM = 10
+PAYMENTS_OUTAGE = 180
+CONSEQUENCES = ("ConsumerPaused", "LatencyFastBurn", "LatencySlowBurn")
+"""The alerts that may fire beside that of a server which is down."""
+
+REPORTED_CUSTOMERS = ["customer-1", "customer-2"]
+SHOP_ADDITION = f"""
+            if order.customer in {REPORTED_CUSTOMERS}:
+                body = dict(order_id=order_id, customer=order.customer, cents=order.net_cents)
+                postroom.put(session, body, type="shop.report-due", key=order.customer)
+"""
+BILLING_ADDITION = """
+from postroom import Source
+
+source = Source(queue="reports") if os.environ["BROKER_URL"].startswith("amqp") else None
+reports = postroom.consumer("reports", source=source, errors={httpx.TransportError: "pause"})
+
+
+@reports.on("shop.report-due", into=dict)
+def report(body, context):
+    headers = {"Idempotency-Key": context.idempotency_key("report")}
+    payments.post("/reports", json=body, headers=headers).raise_for_status()
+"""
+
+
+def add_reports(source):
+    """Add a consumer of two messages a second, as a team would that takes over a queue.
+
+    The example's charges wait out an outage in the database. These messages wait in the broker,
+    where an existing queue of RabbitMQ 4 deletes them after 20 deliveries.
+    """
+    put = "postroom.put(session, placed)\n"
+    edit(source / "shop" / "api.py", put, put + SHOP_ADDITION)
+    with (source / "billing" / "worker.py").open("a") as worker:
+        worker.write(BILLING_ADDITION)
+
+
+def edit(path, old, new):
+    text = path.read_text()
+    assert old in text
+    path.write_text(text.replace(old, new))
+
+
+def new_broker(name):
+    if name == "rabbitmq":
+        return rabbitmq.any_server() if rabbitmq.installed() else missing("RabbitMQ")
+    # Kafka keeps records for as long as the outbox keeps sent messages, as their defaults do.
+    settings = {"log.retention.ms": str(SENT_RETENTION * 1000)}
+    return kafka.any_server(settings=settings) if kafka.installed() else missing("Kafka")
+
+
+def declare_existing_queue(broker):
+    if broker.api("GET", "/overview")["rabbitmq_version"].startswith("3."):
+        missing("RabbitMQ 4")
+    queue = {"durable": True, "arguments": {"x-queue-type": "quorum"}}
+    broker.api("PUT", "/queues/%2F/reports", queue)
+    broker.api("PUT", "/exchanges/%2F/postroom", {"type": "direct", "durable": True})
+    broker.api("POST", "/bindings/%2F/e/postroom/q/reports", {"routing_key": "shop.report-due"})
+
+
+def use_source(deployment, tmp_path, source):
+    """Run the next processes on this source of Postroom."""
+    deployment.overrides["PYTHONPATH"] = f"{tmp_path / 'site'}{os.pathsep}{source}"
+
+
+@pytest.fixture(params=["rabbitmq", "kafka"])
+def deployment(request, tmp_path):
+    logs = compose.ROOT / "build" / "month" / request.param
+    shutil.rmtree(logs, ignore_errors=True)
+    source = shutil.copytree(compose.EXAMPLE, tmp_path / "example")
+    add_reports(source)
+    (tmp_path / "site").mkdir()
+    (tmp_path / "site" / "sitecustomize.py").write_text(SITECUSTOMIZE)
+    replicas = dict.fromkeys(compose.PROCESSES, 2) | {"payments": 0}
+    broker = new_broker(request.param)
+    with Deployment(logs, source=source, broker=broker, replicas=replicas) as deployment:
+        deployment.overrides |= RETENTION_VARIABLES
+        if request.param == "kafka":
+            deployment.overrides["BROKER_URL"] = broker.url
+        else:
+            declare_existing_queue(broker)
+        use_source(deployment, tmp_path, unpack_source(LAST_RELEASE, tmp_path))
+        yield deployment
+
+
+@pytest.fixture
+def month(deployment, tmp_path):
+    deployment.run_jobs()
+    (tmp_path / "alerts.yml").write_text(shortened(prometheus.ALERTS))
+    intervals = dict.fromkeys(prometheus.EVERY_SECOND, f"{SCRAPE_INTERVAL}s")
+    config = deployment.prometheus_config() | {"global": intervals, "rule_files": ["alerts.yml"]}
+    payments = PaymentService(deployment.host.ports["payments:8000"])
+    customers = Customers(ORDERS_PER_SECOND, [shop.port for shop in deployment.of("shop")])
+    with ExitStack() as stack:
+        payments.start()
+        stack.callback(payments.stop)
+        deployment.start(deployment.processes)
+        server = stack.enter_context(prometheus.running(tmp_path, config, free_port()))
+        customers.start()
+        stack.callback(customers.stop, abandon=True)
+        month = Month(deployment, server, customers, payments)
+        stack.callback(lambda: print(month.report()))
+        yield month
+
+
+def test_an_ordinary_month(month, deployment, tmp_path):
+    month.begin()
+    month.calm(CALM)
+    use_source(deployment, tmp_path, compose.ROOT / "src")
+    month.deploy(f"upgrade from {LAST_RELEASE}")
+    month.calm(CALM)
+    poison_message(month)
+    month.calm(CALM)
+    payments_outage(month)
+    month.calm(CALM)
+    restart(month, "broker", deployment.broker, ["shop:BrokerDown", "billing:BrokerDown"])
+    month.calm(CALM)
+    restart(month, "billing-db", deployment.databases["billing-db"], ["billing:NotMonitored"])
+    month.calm(CALM)
+    restart(month, "shop-db", deployment.databases["shop-db"], ["shop:NotMonitored"])
+    for _ in range(4):
+        month.calm(CALM)
+    month.customers.stop()
+
+    check_ledger(month)
+    check_commands(deployment)
+    check_sizes(month)
+    assert month.faults == []
+    deployment.stop(deployment.processes)
+
+
+def poison_message(month):
+    """An order from a new country dies, and is replayed after a deploy of the country's rate."""
+    deployment = month.deployment
+    with month.incident("poison message", ["billing:DeadLetters"]) as await_alerts:
+        month.customers.next_country["customer-0"] = "NL"
+        await_alerts()
+        edit(deployment.source / "billing" / "worker.py", '"FR": 20}', '"FR": 20, "NL": 21}')
+        month.replace_replicas("billing-worker")
+        replay = deployment.run(
+            "billing-worker", "postroom", "dead", "replay", "--from", "invoices", "--yes"
+        )
+        assert replay.returncode == 0, replay.stdout
+
+
+def payments_outage(month):
+    with month.incident("payments are down", ["billing:ConsumerPaused"], also=["ConsumerBehind"]):
+        month.payments.stop()
+        month.sleep(PAYMENTS_OUTAGE)
+        month.payments.start()
+        accepted = month.customers.accepted
+        due = {order_id for customer in REPORTED_CUSTOMERS for order_id, _ in accepted[customer]}
+        month.until(
+            lambda: due <= month.payments.order_ids("/reports"), "no report is missing", timeout=90
+        )
+
+
+def restart(month, name, server, alerts):
+    with month.incident(f"restart of {name}", alerts, also=CONSEQUENCES) as await_alerts:
+        server.stop()
+        await_alerts()
+        server.start()
+
+
+def check_ledger(month):
+    """Each accepted order has one row, one invoice and one charge, in its customer's order."""
+    month.sleep(5)  # for the last orders, and for an effect that would come twice
+    accepted, payments = month.customers.accepted, month.payments
+    with month.deployment.connect("shop-db") as shop:
+        stored = {order_id for (order_id,) in shop.execute("select id from orders")}
+    invoiced = defaultdict(list)
+    with month.deployment.connect("billing-db") as billing:
+        invoices = "select customer, order_id, gross_cents from invoices order by number"
+        for customer, order_id, cents in billing.execute(invoices):
+            invoiced[customer].append((order_id, cents))
+    print(
+        f"{month.customers.total} orders accepted, {sum(map(len, invoiced.values()))} invoices, "
+        f"{payments.total('/charges')} charges, {payments.total('/reports')} reports, "
+        f"{payments.repeats} repeated requests"
+    )
+
+    # The shop accepts no orders while its database is down.
+    assert month.customers.total > 0.9 * ORDERS_PER_SECOND * month.periods[-1].end
+    assert stored == {order_id for orders in accepted.values() for order_id, _ in orders}
+    assert invoiced == accepted
+    assert payments.effects["/charges"] == accepted
+    assert payments.effects["/reports"] == {
+        customer: [(order_id, NET_CENTS) for order_id, _ in accepted[customer]]
+        for customer in REPORTED_CUSTOMERS
+    }
+
+
+def check_commands(deployment):
+    for service in ("shop-relay", "billing-worker"):
+        for command in (["status", "--check"], ["doctor"]):
+            result = deployment.run(service, "postroom", *command)
+            assert result.returncode == 0, result.stdout
+            warnings = re.findall(r"^warning: .+", result.stdout, re.MULTILINE)
+            assert all(map(ABOUT_EXISTING_QUEUE.search, warnings)), warnings
+
+
+def check_sizes(month):
+    """Compare the end with the calm after the longest outage, when pools and files were largest."""
+    calm = [period.sizes for period in month.periods if period.name == "calm"]
+    after_outage, last = calm[3], calm[-1]
+
+    # A task's call has an inbox id, but its row in the outbox table is deleted when it is done.
+    messages_per_second = ORDERS_PER_SECOND + len(REPORTED_CUSTOMERS)
+    sent_rows = messages_per_second * (SENT_RETENTION + PRUNE_INTERVAL)
+    inbox_rows = (messages_per_second + ORDERS_PER_SECOND) * (INBOX_RETENTION + PRUNE_INTERVAL)
+
+    assert last.rows["postroom_outbox"] < 1.2 * sent_rows
+    # An inbox's retention stands still in an outage, so it may still have that backlog's ids.
+    assert last.rows["postroom_inbox"] < 1.5 * inbox_rows
+    assert last.table_bytes < 1.1 * calm[-4].table_bytes
+    assert last.connections < 1.1 * after_outage.connections
+    assert last.descriptors < 1.1 * after_outage.descriptors
+    for process, memory in last.memory.items():
+        assert memory < 1.1 * after_outage.memory[process], process
