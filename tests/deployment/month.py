@@ -44,6 +44,9 @@ _DURATION = re.compile(r"\b(\d+)([mh])\b")
 _WARNING = re.compile(r"level=(warning|error|critical)|warning:|Warning|Traceback|^(WARNING|ERROR)")
 ABOUT_EXISTING_QUEUE = re.compile(r"queue '?reports")
 """A starting worker warns that it stands by, and that it cannot see that queue's settings."""
+RESTART_ALERTS = ("NoWorker", "ProcessDown")
+"""A restart is not shortened, so it can fire these; as shipped, they wait two and three minutes."""
+_RESTART_SECONDS = 60
 _TIMEOUT = 240
 _TABLES = """
     select relname, pg_total_relation_size(relid) from pg_stat_user_tables
@@ -124,16 +127,16 @@ class Month:
             self.deployment.start(replicas)
 
     def deploy(self, name):
-        """Deploy everything. An alert may become pending, but none may fire, and nothing warn."""
+        """Deploy everything, which must cause no warning, and no alert of the shipped rules."""
         self.deployment.run_jobs()
         # In groups, because two cores cannot start all services at once.
-        self.replace_replicas("billing-worker", "shop-monitor", "shop")
-        self.replace_replicas("shop-relay", "billing-monitor", "console")
+        self.replace_replicas("billing-worker", "shop-relay")
+        self.replace_replicas("billing-monitor", "shop-monitor", "shop", "console")
+        self.until(self.caught_up, f"the backlog of {name} is handled")
         self._await_no_alert()
         period = self._end_period(name)
         self._forbid_warnings(period)
-        if period.fired:
-            self.faults.append(f"{name} fired {sorted(period.fired)}")
+        self._expect_alerts(period, [], also=RESTART_ALERTS)
 
     @contextmanager
     def incident(self, name, alerts, *, also=()):
@@ -141,10 +144,7 @@ class Month:
         yield lambda: self.until(lambda: self._firing() >= set(alerts), f"{alerts} fire")
         self.until(self.caught_up, f"the backlog of {name} is handled")
         self._await_no_alert()
-        period = self._end_period(name)
-        names = {alert.partition(":")[2] for alert in period.fired - set(alerts)}
-        if not period.fired >= set(alerts) or not names <= set(also):
-            self.faults.append(f"{name} fired {sorted(period.fired)}")
+        self._expect_alerts(self._end_period(name), alerts, also=also)
 
     def caught_up(self):
         return self.customers.total - self.payments.total("/charges") < ORDERS_PER_SECOND
@@ -195,6 +195,7 @@ class Month:
         return _names(self.prometheus.query(f"max_over_time(ALERTS{labels}[{seconds}s])"))
 
     def _end_period(self, name):
+        self._check_restart_alerts()
         period = Period(
             name,
             end=time.monotonic() - self._start,
@@ -207,6 +208,20 @@ class Month:
         self._period_start = time.monotonic()
         (self.deployment.logs / "report.txt").write_text(self.report() + "\n")
         return period
+
+    def _expect_alerts(self, period, alerts, *, also):
+        others = {alert.partition(":")[2] for alert in period.fired - set(alerts)}
+        if not period.fired >= set(alerts) or not others <= set(also):
+            self.faults.append(f"{period.name} fired {sorted(period.fired)}")
+
+    def _check_restart_alerts(self):
+        """Require that this period's restart alerts were too short for the shipped rules."""
+        names = "|".join(f"Postroom{name}" for name in RESTART_ALERTS)
+        seconds = int(time.monotonic() - self._period_start)
+        active = f'count_over_time(ALERTS{{alertname=~"{names}"}}[{seconds}s]) * {SCRAPE_INTERVAL}'
+        too_long = f"sum without (alertstate) ({active}) > {_RESTART_SECONDS}"
+        if alerts := _names(self.prometheus.query(too_long)):
+            self.faults.append(f"active for over {_RESTART_SECONDS} s: {sorted(alerts)}")
 
     def _forbid_warnings(self, period):
         warnings = period.warnings

@@ -21,6 +21,7 @@ from tests.deployment.month import (
     INBOX_RETENTION,
     ORDERS_PER_SECOND,
     PRUNE_INTERVAL,
+    RESTART_ALERTS,
     RETENTION_VARIABLES,
     SCRAPE_INTERVAL,
     SENT_RETENTION,
@@ -49,8 +50,8 @@ SHOP_ADDITION = f"""
 BILLING_ADDITION = """
 from postroom import Source
 
-source = Source(queue="reports") if os.environ["BROKER_URL"].startswith("amqp") else None
-reports = postroom.consumer("reports", source=source, errors={httpx.TransportError: "pause"})
+existing = {"source": Source(queue="reports")} if "amqp:" in os.environ["BROKER_URL"] else {}
+reports = postroom.consumer("reports", errors={httpx.TransportError: "pause"}, **existing)
 
 
 @reports.on("shop.report-due", into=dict)
@@ -169,7 +170,9 @@ def test_an_ordinary_month(month, deployment, tmp_path):
 def poison_message(month):
     """An order from a new country dies, and is replayed after a deploy of the country's rate."""
     deployment = month.deployment
-    with month.incident("poison message", ["billing:DeadLetters"]) as await_alerts:
+    with month.incident(
+        "poison message", ["billing:DeadLetters"], also=RESTART_ALERTS
+    ) as await_alerts:
         month.customers.next_country["customer-0"] = "NL"
         await_alerts()
         edit(deployment.source / "billing" / "worker.py", '"FR": 20}', '"FR": 20, "NL": 21}')
