@@ -337,14 +337,16 @@ async def test_a_key_is_ordered_across_both_kinds_of_handler(simple):
 
 @pytest.mark.parametrize("offload", [None, asyncio.to_thread])
 async def test_a_key_waits_for_the_thread_of_a_cancelled_coroutine(simple, offload):
-    release, cancelled, ended = threading.Event(), asyncio.Event(), []
+    started, release, cancelled, ended = threading.Event(), threading.Event(), asyncio.Event(), []
 
     def slow():
+        started.set()
         release.wait(60)
         ended.append("thread")
 
     async def call(order, context):
-        if not cancelled.is_set():
+        if not started.is_set():  # on a busy machine, the timeout can precede the thread's start
+            cancelled.clear()
             try:
                 await (offload or context.run_sync)(slow)
             finally:
@@ -353,6 +355,7 @@ async def test_a_key_waits_for_the_thread_of_a_cancelled_coroutine(simple, offlo
 
     await simple.publish(*orders(2, keys=1))
     async with running(simple, caller(simple, call, timeout=0.05)):
+        await until(started.is_set)
         await cancelled.wait()
         await asyncio.sleep(0.1)  # time for a retry to start too early
         release.set()
