@@ -14,8 +14,7 @@ from postroom.consumer import Consumer
 from postroom.consumer.failures import hide_if_sensitive, reason_of
 from postroom.consumer.matching import MatchRule
 from postroom.consumer.receiving.identifier import Identifier
-from postroom.consumer.receiving.identity import identity_error
-from postroom.consumer.receiving.rules import UnidentifiedError
+from postroom.consumer.receiving.identity import UnidentifiedError, identity_error
 from postroom.errors import BrokerUnavailable, CodecUnavailable, Undecodable, UnknownType
 from postroom.message import Entry, Message, State
 from postroom.operations.dead.sources import BrokerSource

@@ -25,11 +25,12 @@ from postroom.consumer.receiving.identity import (
     IdentifiedDelivery,
     OriginalFields,
     RequeuedIds,
+    UnidentifiedError,
     broker_id_if_repeated,
     fit_to_row,
     identity_error,
 )
-from postroom.consumer.receiving.rules import Rules, UnidentifiedError, Warn, as_sensitive
+from postroom.consumer.receiving.rules import Rules, Warn, as_sensitive
 from postroom.consumer.result import Action
 from postroom.consumer.versions import ParkGaps
 from postroom.errors import CodecUnavailable, Undecodable

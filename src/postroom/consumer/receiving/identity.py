@@ -15,11 +15,24 @@ from postroom.codecs import (
     MAX_TYPE_BYTES,
 )
 from postroom.codecs.validation import MAX_ID_BYTES, fit_text
-from postroom.consumer.receiving.rules import INT64_LIMIT, UnidentifiedError
+from postroom.consumer.result import Action
+from postroom.errors import Undecodable
 from postroom.message import Message, with_identity
 
+INT64_LIMIT = 2**63
 UNIDENTIFIED = "postroom-unidentified"
 """The header of a stored message whose rules have failed: JSON with the fields that they saw."""
+
+
+class UnidentifiedError(Undecodable):
+    """A rule has failed, the message has no id, or its type is ignored.
+
+    A separate class, so that a rule that ignores undecodable payloads does not also ignore these.
+    """
+
+    action: Action = "dead"
+    """What the consumer's `errors` say about it."""
+    lacks_type = False
 
 
 @dataclass(frozen=True, slots=True)

@@ -21,9 +21,9 @@ from postroom.codecs.serializers import codec_of, field_value, has_default_value
 from postroom.consumer.attempts.rule_counts import RuleCounts, rule_title
 from postroom.consumer.options import ConsumerOptions
 from postroom.consumer.receiving.codec_choice import body_codec, key_codecs
+from postroom.consumer.receiving.identity import INT64_LIMIT, IdentifiedDelivery, UnidentifiedError
 from postroom.consumer.registration import DEFAULT_VERSION, Registration, without_internal_headers
-from postroom.consumer.result import Action
-from postroom.errors import CodecUnavailable, Undecodable, UnknownType, printable
+from postroom.errors import CodecUnavailable, UnknownType, printable
 from postroom.ids import FieldRule, Rule, every_delivery, native, own
 from postroom.message import (
     FIELDS,
@@ -37,22 +37,10 @@ from postroom.message import (
 
 Warn = Callable[[str, str], None]
 """Takes a problem and its fix."""
-INT64_LIMIT = 2**63
 _KEY_SAMPLE = 20
 """How many messages of a type have their key compared with that of their class."""
 _COPIED_ID = "postroom-id"
 _FIELDS = {"ids": "id", "type_from": "type", "key_from": "key", "version_from": "version"}
-
-
-class UnidentifiedError(Undecodable):
-    """A rule has failed, the message has no id, or its type is ignored.
-
-    A separate class, so that a rule that ignores undecodable payloads does not also ignore these.
-    """
-
-    action: Action = "dead"
-    """What the consumer's `errors` say about it."""
-    lacks_type = False
 
 
 class Rules:
@@ -343,9 +331,7 @@ def as_sensitive(message: Message) -> Message:
 
 def _read(option: str, rule: Rule, delivery: Delivery, body: Body) -> object:
     if (visible := without_internal_headers(delivery.message)) is not delivery.message:
-        from postroom.consumer.receiving import identity  # noqa: PLC0415 - it imports this module
-
-        delivery = identity.IdentifiedDelivery(delivery, visible)
+        delivery = IdentifiedDelivery(delivery, visible)
     try:
         return rule.read(delivery, body) if isinstance(rule, FieldRule) else rule(delivery)
     except CodecUnavailable:

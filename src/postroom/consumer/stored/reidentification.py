@@ -16,7 +16,7 @@ from postroom.abilities.workers import running_in
 from postroom.consumer.attempts.shared import SharedParts
 from postroom.consumer.failures import skip_event
 from postroom.consumer.receiving.identifier import Identifier
-from postroom.consumer.receiving.rules import UnidentifiedError
+from postroom.consumer.receiving.identity import UnidentifiedError
 from postroom.consumer.result import Unavailable
 from postroom.errors import CodecUnavailable, StoreError
 from postroom.message import Entry, Message, State
