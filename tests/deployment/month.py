@@ -44,8 +44,8 @@ _DURATION = re.compile(r"\b(\d+)([mh])\b")
 _WARNING = re.compile(r"level=(warning|error|critical)|warning:|Warning|Traceback|^(WARNING|ERROR)")
 ABOUT_EXISTING_QUEUE = re.compile(r"queue '?reports")
 """A starting worker warns that it stands by, and that it cannot see that queue's settings."""
-RESTART_ALERTS = ("NoWorker", "ProcessDown")
-"""A restart is not shortened, so it can fire these; as shipped, they wait two and three minutes."""
+RESTART_ALERTS = ("NoRelay", "NoWorker", "ProcessDown")
+"""Restarts and reconnects are not shortened, so these may fire; as shipped, they wait a minute."""
 _RESTART_SECONDS = 60
 _TIMEOUT = 240
 _TABLES = """

@@ -38,7 +38,7 @@ pytestmark = [pytest.mark.soak, pytest.mark.month, pytest.mark.timeout(1200)]
 LAST_RELEASE = "0.6.0"
 CALM = 10
 PAYMENTS_OUTAGE = 180
-CONSEQUENCES = ("ConsumerPaused", "LatencyFastBurn", "LatencySlowBurn")
+CONSEQUENCES = ("ConsumerPaused", "LatencyFastBurn", "LatencySlowBurn", *RESTART_ALERTS)
 """The alerts that may fire beside that of a server which is down."""
 
 REPORTED_CUSTOMERS = ["customer-1", "customer-2"]
