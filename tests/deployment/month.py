@@ -45,7 +45,7 @@ _WARNING = re.compile(r"level=(warning|error|critical)|warning:|Warning|Tracebac
 ABOUT_EXISTING_QUEUE = re.compile(r"queue '?reports")
 """A starting worker warns that it stands by, and that it cannot see that queue's settings."""
 RESTART_ALERTS = ("NoRelay", "NoWorker", "ProcessDown")
-"""Restarts and reconnects are not shortened, so these may fire; as shipped, they wait a minute."""
+"""Restarts and reconnects are not shortened, so these may fire; as shipped, they take longer."""
 _RESTART_SECONDS = 60
 _TIMEOUT = 240
 _TABLES = """
@@ -140,7 +140,7 @@ class Month:
 
     @contextmanager
     def incident(self, name, alerts, *, also=()):
-        """Expect that `alerts` fire, at most with `also`, and that they end after the block."""
+        """Require `alerts` to fire and end, and allow `also`; yield a wait for their firing."""
         yield lambda: self.until(lambda: self._firing() >= set(alerts), f"{alerts} fire")
         self.until(self.caught_up, f"the backlog of {name} is handled")
         self._await_no_alert()
@@ -157,7 +157,7 @@ class Month:
         deadline = time.monotonic() + timeout
         while not holds():
             self.deployment.check_running()
-            assert time.monotonic() < deadline, f"timeout until {what}: {self._describe()}"
+            assert time.monotonic() < deadline, f"timed out before {what}: {self._describe()}"
             time.sleep(0.5)
 
     def report(self):

@@ -39,7 +39,7 @@ LAST_RELEASE = "0.6.0"
 CALM = 10
 PAYMENTS_OUTAGE = 180
 CONSEQUENCES = ("ConsumerPaused", "LatencyFastBurn", "LatencySlowBurn", *RESTART_ALERTS)
-"""The alerts that may fire beside that of a server which is down."""
+"""Further alerts that may fire while a server is down."""
 
 REPORTED_CUSTOMERS = ["customer-1", "customer-2"]
 SHOP_ADDITION = f"""
