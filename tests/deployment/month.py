@@ -89,6 +89,7 @@ class Period:
     orders: int
     fired: set[str]
     warnings: list[str]
+    slowest_scrape: float
     sizes: Sizes
 
 
@@ -163,7 +164,8 @@ class Month:
     def report(self):
         header = (
             f"{'second':>6}  {'period':<22} {'orders':>6} {'outbox':>6} {'inbox':>6} {'other':>6} "
-            f"{'MiB':>5} {'conns':>5} {'RSS MiB':>7} {'files':>5} {'warnings':>8}  alerts"
+            f"{'MiB':>5} {'conns':>5} {'RSS MiB':>7} {'files':>5} {'warnings':>8} "
+            f"{'scrape s':>8}  alerts"
         )
         lines = [header]
         for period in self.periods:
@@ -174,7 +176,8 @@ class Month:
                 f"{period.end:6.0f}  {period.name:<22} {period.orders:6} {outbox:6} {inbox:6} "
                 f"{other:6} {sizes.table_bytes / 2**20:5.1f} {sizes.connections:5} "
                 f"{sum(sizes.memory.values()) / 2**20:7.0f} {sizes.descriptors:5} "
-                f"{len(period.warnings):8}  {' '.join(sorted(period.fired))}"
+                f"{len(period.warnings):8} {period.slowest_scrape:8.2f}  "
+                f"{' '.join(sorted(period.fired))}"
             )
         return "\n".join(lines)
 
@@ -194,6 +197,10 @@ class Month:
         seconds = int(time.monotonic() - self._period_start)
         return _names(self.prometheus.query(f"max_over_time(ALERTS{labels}[{seconds}s])"))
 
+    def _slowest_scrape(self):
+        seconds = int(time.monotonic() - self._period_start)
+        return self.prometheus.value(f"max(max_over_time(scrape_duration_seconds[{seconds}s]))")
+
     def _end_period(self, name):
         self._check_restart_alerts()
         period = Period(
@@ -202,6 +209,7 @@ class Month:
             orders=self.customers.total,
             fired=self._alerts_of_period('{alertstate="firing"}'),
             warnings=self._new_warnings(),
+            slowest_scrape=self._slowest_scrape(),
             sizes=self._sizes(),
         )
         self.periods.append(period)
