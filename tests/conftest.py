@@ -20,7 +20,7 @@ import pytest
 import uvloop
 from hypothesis import HealthCheck, settings
 
-from postroom._internal import replacement
+from postroom.process import replacement
 from tests.support.servers import MISSING
 
 pytest_plugins = ["tests.support.progress", "tests.support.tiers"]

@@ -86,7 +86,7 @@ async def test_serve_gives_the_signals_back_where_none_came(settings: Settings) 
 
 SERVING = dedent("""
     import asyncio, signal, sys
-    from postroom._internal import signals
+    from postroom.process import signals
     from postroom import events
     from postroom.app import Postroom
     from postroom.settings import Settings

@@ -222,7 +222,7 @@ def test_two_signals_at_once_are_one(shop: Shop) -> None:
 
 AGAIN = dedent("""
     import asyncio, signal, sys, threading
-    from postroom._internal import signals
+    from postroom.process import signals
     from postroom.cli import runtime
 
     kind, signals._DUPLICATE_WINDOW = signal.Signals[sys.argv[1]], float(sys.argv[2])

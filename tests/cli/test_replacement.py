@@ -10,13 +10,13 @@ import psutil
 import pytest
 
 from postroom import Message, Postroom, Settings, events
-from postroom._internal import replacement
 from postroom._internal.observers import Observers
-from postroom._internal.replacement import effective_grace, replaceable, request_replacement
 from postroom.cli import worker_limits
 from postroom.cli.worker_limits import WorkerLimits
 from postroom.cli.worker_process import Parent
 from postroom.outboxes import Outboxes
+from postroom.process import replacement
+from postroom.process.replacement import effective_grace, replaceable, request_replacement
 from tests.cli.service import service
 
 APPLICATION = """
@@ -24,7 +24,7 @@ import asyncio, atexit, os, threading, time
 from pathlib import Path
 
 from postroom import Postroom
-from postroom._internal import replacement
+from postroom.process import replacement
 
 replacement._EXIT_TIMEOUT = 0.5
 replacement.SHUTDOWN = float(os.environ.get("SHUTDOWN", 20))

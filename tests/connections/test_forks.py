@@ -179,7 +179,7 @@ def test_a_fork_within_a_transaction_is_told(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The child could only fail, or lose what it commits; the parent goes on."""
-    monkeypatch.setattr("postroom._internal.forks._TIMEOUT", 3600)  # waiting for it would hang
+    monkeypatch.setattr("postroom.process.forks._TIMEOUT", 3600)  # waiting for it would hang
     begin, other = (sqlite3_transactions(tmp_path / name) for name in ("shop.db", "other.db"))
     insert(begin)
 

@@ -10,8 +10,8 @@ from contextlib import contextmanager
 import pytest
 
 from postroom import Consumer, Message, RetryAfter, events
-from postroom._internal.frames import clear_locals
 from postroom.observe.logs import LogObserver
+from postroom.process.frames import clear_locals
 from tests.consumer.conftest import SHORT, billing_on
 
 

@@ -16,8 +16,8 @@ from sqlalchemy.orm import DeclarativeBase, Mapped, mapped_column
 from sqlalchemy.util import await_only
 
 from postroom import Postroom, State
-from postroom._internal.handler_work import work_of
 from postroom.consumer.attempts import stopping
+from postroom.process.handler_work import work_of
 from tests.tasks.conftest import engine_url
 from tests.tasks.test_hung_processes import COMMAND
 from tests.tasks.test_running import drained, rows

@@ -20,7 +20,6 @@ from fastapi.concurrency import run_in_threadpool
 from sqlalchemy import event, text
 
 from postroom import Message, Postroom, Query, RetryPolicy, Settings, State
-from postroom._internal import replacement
 from postroom._internal.reserved_rows import notes_id
 from postroom.abilities.workers import HandOver, fingerprint, running_in
 from postroom.cli.worker_limits import WorkerLimits
@@ -29,6 +28,7 @@ from postroom.consumer.attempts import calls, stopping
 from postroom.consumer.attempts.handler_threads import HandlerEnded
 from postroom.lane import lane_of
 from postroom.operations import Operations
+from postroom.process import replacement
 from postroom.stores.memory import MemoryStore
 from postroom.stores.sql import workers as sql_workers
 from postroom.stores.sql.store import SqlStore

@@ -18,9 +18,9 @@ from fastapi.concurrency import run_in_threadpool
 from sqlalchemy import event, text
 
 from postroom import Backoff, Postroom, RetryPolicy, State
-from postroom._internal import replacement
-from postroom._internal.handler_work import work_of
 from postroom.consumer.attempts import calls, stopping
+from postroom.process import replacement
+from postroom.process.handler_work import work_of
 from tests.support.waiting import until
 from tests.tasks.conftest import engine_url
 from tests.tasks.test_running import defer, drained, rows

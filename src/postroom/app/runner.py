@@ -7,10 +7,7 @@ from datetime import timedelta
 from functools import partial
 
 import postroom.consumer.runtime  # noqa: F401 - before a relay runs, which a later import would block
-from postroom._internal.replacement import effective_grace, replaceable
-from postroom._internal.signals import stopped_by_signals
 from postroom._internal.tasks import cancel_until_done, task_group, timeout_after, unless_stopped
-from postroom._internal.watchdog import watching_loop
 from postroom.app.resources import Resources
 from postroom.app.standby import Standby
 from postroom.broker import Broker
@@ -23,6 +20,9 @@ from postroom.errors import StoreError, StoreUnavailable
 from postroom.events import Event, Observer, Paused, Published
 from postroom.observe.stalls import report_stalls
 from postroom.outbox import put_count
+from postroom.process.replacement import effective_grace, replaceable
+from postroom.process.signals import stopped_by_signals
+from postroom.process.watchdog import watching_loop
 from postroom.relay import Relay
 from postroom.relay.names import unique_name
 

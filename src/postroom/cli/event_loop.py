@@ -5,8 +5,8 @@ import sys
 import warnings
 from enum import StrEnum
 
-from postroom._internal.loops import LoopFactory, for_handlers
 from postroom.cli.exit_codes import InvalidUsage
+from postroom.process.loops import LoopFactory, for_handlers
 
 
 class Loop(StrEnum):

@@ -4,7 +4,6 @@ from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
 from enum import IntEnum
 
-from postroom._internal import replacement
 from postroom.errors import (
     BrokerUnavailable,
     CodecUnavailable,
@@ -15,6 +14,7 @@ from postroom.errors import (
     SettingsError,
     StoreError,
 )
+from postroom.process import replacement
 
 
 class Exit(IntEnum):

@@ -16,9 +16,9 @@ from pathlib import Path
 from subprocess import Popen
 from typing import Any
 
-from postroom._internal.children import kill_forked_children
-from postroom._internal.frames import module_of, thread_frames
-from postroom._internal.handler_work import kill_with_descendants
+from postroom.process.children import kill_forked_children
+from postroom.process.frames import module_of, thread_frames
+from postroom.process.handler_work import kill_with_descendants
 
 _ONE_PER_PROCESS = {
     *("postroom", "logging", "psycopg_pool", "aiosqlite", "pymongo"),

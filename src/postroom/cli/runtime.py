@@ -27,8 +27,6 @@ from typing import Annotated, TypeVar
 
 import typer
 
-from postroom._internal import signals
-from postroom._internal.loops import LoopFactory, for_databases
 from postroom._internal.tasks import in_background, unless_stopped
 from postroom.app import Postroom
 from postroom.app.wiring import application_on, resources_of, runner_of
@@ -52,6 +50,8 @@ from postroom.operations.members import AnyApp, AnyConsumer
 from postroom.operations.status.monitor import Monitor, configured_meter_provider
 from postroom.outboxes import Outboxes
 from postroom.outboxes.outboxes import sample_of
+from postroom.process import signals
+from postroom.process.loops import LoopFactory, for_databases
 from postroom.route import DEFAULT_BROKER
 from postroom.settings import Settings, suggestion
 from postroom.store import Store

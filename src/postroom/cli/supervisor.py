@@ -15,7 +15,6 @@ from importlib.util import find_spec
 from pathlib import Path
 from tempfile import TemporaryDirectory
 
-from postroom._internal.replacement import SHUTDOWN, replacement_reason
 from postroom._internal.tasks import task_group, unless_stopped, wait_at_most
 from postroom.cli.exit_codes import CommandFailed, Exit, InvalidUsage
 from postroom.cli.worker_process import Launcher, Process, WorkerProcess
@@ -27,6 +26,7 @@ from postroom.observe.metrics import WORKER_REGISTRY, EventMetrics
 from postroom.operations.members import AnyApp, AnyConsumer, outboxes_of
 from postroom.operations.status.monitor import configured_meter_provider
 from postroom.outboxes.outboxes import sample_of
+from postroom.process.replacement import SHUTDOWN, replacement_reason
 from postroom.retry import Backoff
 
 _LOG = logging.getLogger("postroom.supervisor")

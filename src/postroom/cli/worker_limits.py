@@ -13,12 +13,12 @@ from typing import Self
 
 from postroom import events
 from postroom._internal.combinations import warn_once
-from postroom._internal.replacement import request_replacement
 from postroom._internal.settings_reader import size
 from postroom.cli import windows
 from postroom.cli.exit_codes import InvalidUsage
 from postroom.cli.worker_process import Launcher, Parent
 from postroom.consumer.attempts.running import should_postpone_replacement
+from postroom.process.replacement import request_replacement
 
 _LOG = logging.getLogger("postroom")
 _ATTEMPT_ENDS = (events.Committed, events.HandlerFailed, events.DeadLettered)

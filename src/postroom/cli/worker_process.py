@@ -15,11 +15,11 @@ from dataclasses import asdict, replace
 from pathlib import Path
 from typing import Any, Self
 
-from postroom._internal import signals
 from postroom._internal.tasks import wait_at_most
 from postroom.cli import windows
 from postroom.cli.exit_codes import InvalidUsage
 from postroom.observe.health import Health, Report
+from postroom.process import signals
 
 if sys.platform == "win32":
     Process = windows.Process

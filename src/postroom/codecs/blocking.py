@@ -10,9 +10,9 @@ from http import HTTPStatus
 from traceback import walk_tb
 from typing import Any, TypeVar
 
-from postroom._internal.daemon_threads import DaemonThreads
 from postroom._internal.redact import redacted
 from postroom.errors import CodecUnavailable
+from postroom.process.daemon_threads import DaemonThreads
 
 T = TypeVar("T")
 TIMEOUT_SECONDS = 30.0

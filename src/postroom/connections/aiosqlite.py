@@ -8,10 +8,10 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any
 from weakref import WeakKeyDictionary
 
-from postroom._internal.forks import Forkable, check
 from postroom.connections.protocols import AsyncSqliteConnection
 from postroom.connections.sqlite import BATCH, BEGIN, CLOSED, NOT_BEGUN
 from postroom.errors import NoTransaction
+from postroom.process.forks import Forkable, check
 from postroom.statement import Statement
 
 if TYPE_CHECKING:

@@ -7,12 +7,12 @@ from contextlib import asynccontextmanager, contextmanager, nullcontext, suppres
 from functools import cache
 from typing import Any
 
-from postroom._internal.replacement import owns_process
 from postroom.connections import psycopg
 from postroom.connections.call_scope import CallScope, CallSessions, note_own_connection
 from postroom.connections.detect import unwrapped
 from postroom.connections.django_reuse import SessionReuse, may_reuse
 from postroom.connections.idle import after_backlog, thread_connections
+from postroom.process.replacement import owns_process
 
 _OPEN_BLOCK = (
     "the handler left an atomic block on {alias!r} open, and its uncommitted changes were "

@@ -32,7 +32,7 @@ def remove_values(error: BaseException) -> None:
 
     It changes the errors themselves, because the caller needs their classes and codes.
     """
-    from postroom._internal.frames import clear_locals
+    from postroom.process.frames import clear_locals
 
     errors = list(linked_errors(error))
     values = [value for current in errors for value in _values(current)]

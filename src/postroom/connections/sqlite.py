@@ -11,10 +11,10 @@ from dataclasses import dataclass
 from os import PathLike
 from typing import Any
 
-from postroom._internal.forks import FileId, Forkable, InheritedTransaction, check, file_id_of
 from postroom.connections.detect import unwrapped
 from postroom.connections.protocols import SqliteConnection
 from postroom.errors import NoTransaction
+from postroom.process.forks import FileId, Forkable, InheritedTransaction, check, file_id_of
 from postroom.statement import Statement
 
 BATCH = "postroom_batch"

@@ -14,13 +14,13 @@ from subprocess import Popen
 from types import NoneType
 from typing import Any, ParamSpec, TypeVar
 
-from postroom._internal.handler_work import HandlerWork, Starter, WorkingThread, work_of
 from postroom.connections.await_check import (
     AwaitCheck,
     check_of_context,
     current_check,
     running_task_or_thread,
 )
+from postroom.process.handler_work import HandlerWork, Starter, WorkingThread, work_of
 
 P = ParamSpec("P")
 T = TypeVar("T")

@@ -19,13 +19,13 @@ from contextlib import (
 from contextvars import copy_context
 from typing import Any, TypeVar, overload
 
-from postroom._internal.children import ending_children
-from postroom._internal.replacement import request_replacement
 from postroom._internal.tasks import to_its_end, unless_stopped
 from postroom.connections.redaction import redact_error
 from postroom.consumer.failures import reason_of
 from postroom.consumer.handler_functions import accepts, function_name
 from postroom.errors import SettingsError
+from postroom.process.children import ending_children
+from postroom.process.replacement import request_replacement
 
 T = TypeVar("T")
 _Lifespan = Callable[[], Any]

@@ -20,10 +20,10 @@ from postroom._internal.long_attempts import (
     running_handlers,
 )
 from postroom._internal.redact import redacted
-from postroom._internal.replacement import replacement_reason
 from postroom.observe.probe_server import Response, Routes, json_response, served
 from postroom.observe.rejections import Rejections
 from postroom.observe.stalls import Stall
+from postroom.process.replacement import replacement_reason
 from postroom.store import route_title
 
 _HUNG_FACTOR = 3

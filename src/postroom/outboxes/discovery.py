@@ -7,10 +7,10 @@ from collections.abc import Awaitable, Callable, Mapping
 from concurrent.futures import Future
 from contextlib import suppress
 
-from postroom._internal.daemon_threads import DaemonThreads
 from postroom._internal.redact import redacted
 from postroom._internal.tasks import timeout_after
 from postroom.errors import PostroomError, SettingsError, printable
+from postroom.process.daemon_threads import DaemonThreads
 
 Discover = Callable[[], Mapping[str, str] | Awaitable[Mapping[str, str]]]
 """Returns the store URLs by outbox name."""

@@ -22,12 +22,12 @@ from sqlalchemy.ext.asyncio import (
 from sqlalchemy.orm import Session, scoped_session, sessionmaker
 from sqlalchemy.util import greenlet_spawn
 
-from postroom._internal.forks import after_fork, notice_fork
 from postroom._internal.in_memory import CANNOT_OPEN, IN_MEMORY
 from postroom._internal.late_puts import watch_commits
 from postroom.connections.call_scope import CallSessions
 from postroom.connections.sqlalchemy import begin_immediately, replace_pool
 from postroom.errors import SettingsError
+from postroom.process.forks import after_fork, notice_fork
 from postroom.sessions.handler_scope import (
     async_handler_transaction,
     call_sessions,

@@ -16,7 +16,6 @@ from sqlalchemy.orm import Session, SessionTransaction, SessionTransactionOrigin
 from sqlalchemy.util import greenlet_spawn
 
 from postroom._internal.combinations import warn_once
-from postroom._internal.handler_work import WorkingThread, current_helper
 from postroom.chain import type_of_cause
 from postroom.connections.await_check import running_task_or_thread
 from postroom.connections.call_scope import note_own_connection
@@ -26,6 +25,7 @@ from postroom.connections.sqlalchemy_sessions import (
     joins_connection,
     outer_transactions,
 )
+from postroom.process.handler_work import WorkingThread, current_helper
 from postroom.route import type_title
 from postroom.sessions.expiry import FormerValues
 from postroom.sessions.pending import PendingMessages

@@ -160,7 +160,7 @@ class BaseTask(Generic[P, R]):
     def _hide_arguments(self, error: BaseException) -> None:
         """Keep sensitive arguments from error trackers; `defer` must delete its own variables."""
         if self._registration.rules.sensitive:
-            from postroom._internal.frames import clear_locals  # noqa: PLC0415 - only for errors
+            from postroom.process.frames import clear_locals  # noqa: PLC0415 - only for errors
 
             clear_locals(error)
 

@@ -10,7 +10,6 @@ from dataclasses import fields
 from typing import Any, cast
 from unittest.mock import patch
 
-from postroom._internal.loops import for_handlers
 from postroom.broker import Delivery, Sample
 from postroom.codecs.encoding import encode
 from postroom.connections.at_once import at_once
@@ -21,6 +20,7 @@ from postroom.consumer.transactions.executor import Executor
 from postroom.errors import NoTransaction, SettingsError
 from postroom.events import ConsumerPaused, DeadLettered, Event, HandlerFailed, Warned
 from postroom.message import Message
+from postroom.process.loops import for_handlers
 from postroom.retry import RetryPolicy
 from postroom.route import DEFAULT_BROKER
 from postroom.testing.delivering import ImmediateConsumer, deliver

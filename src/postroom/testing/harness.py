@@ -19,7 +19,6 @@ from typing import TYPE_CHECKING, Any, Self, TypeVar
 from unittest.mock import patch
 
 from postroom._internal.captures import LatePut, captures
-from postroom._internal.loops import for_handlers
 from postroom.app import Postroom
 from postroom.app.runner import IdleRunner
 from postroom.app.wiring import installed, resources_of
@@ -31,6 +30,7 @@ from postroom.drivers import store_of
 from postroom.errors import SettingsError, StoreError
 from postroom.events import ConsumerPaused, DeadLettered, Event, HandlerFailed
 from postroom.message import Entry, Message, State
+from postroom.process.loops import for_handlers
 from postroom.route import DEFAULT_BROKER
 from postroom.store import Addressed, Query, Store, inbox_route
 from postroom.testing.assertions import PutAssertions, Record, snapshot

@@ -10,13 +10,13 @@ from pathlib import Path
 
 import pytest
 
-from postroom._internal import forks
 from postroom.connections import sqlite3_transactions
 from postroom.lab import harness, runner
 from postroom.lab.faults.kill_points import KillPoint, Trigger
 from postroom.lab.processes import _is_stopped
 from postroom.lab.scenario import Scenario
 from postroom.lab.servers import rabbitmq
+from postroom.process import forks
 from tests.support.processes import processes
 from tests.system.crash.running import wait_until
 

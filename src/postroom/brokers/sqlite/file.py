@@ -7,9 +7,9 @@ from contextlib import contextmanager, suppress
 from importlib.resources import files
 from pathlib import Path
 
-from postroom._internal.forks import FileId, Forkable, InheritedTransaction, check, file_id_of
 from postroom.brokers.client import check_version
 from postroom.errors import BrokerUnavailable, OutcomeUnknown
+from postroom.process.forks import FileId, Forkable, InheritedTransaction, check, file_id_of
 
 APPLICATION_ID = 0x506F7374
 """Identifies the file in its header, so that no other database is mistaken for a broker."""

@@ -8,7 +8,7 @@ from contextlib import suppress
 from pathlib import Path
 
 from postroom._internal.commit_poller import VERSION, CommitPoller
-from postroom._internal.forks import Forkable, check, file_id_of
+from postroom.process.forks import Forkable, check, file_id_of
 
 _CHECK = 0.5
 """Seconds between checks whether the file was replaced."""

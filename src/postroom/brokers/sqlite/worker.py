@@ -12,9 +12,9 @@ from pathlib import Path
 from queue import Empty, SimpleQueue
 from typing import Any, TypeVar
 
-from postroom._internal.daemon_threads import thread_queue
 from postroom.brokers.sqlite.file import BrokerFile, LockTimeout
 from postroom.errors import BrokerUnavailable, DeliveryLost
+from postroom.process.daemon_threads import thread_queue
 
 T = TypeVar("T")
 Work = Callable[[sqlite3.Connection], T]

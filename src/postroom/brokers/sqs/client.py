@@ -13,7 +13,6 @@ import boto3
 from botocore import xform_name
 from botocore.config import Config
 
-from postroom._internal.daemon_threads import DaemonThreads
 from postroom._internal.tasks import timeout_after
 from postroom.broker import APPLY
 from postroom.brokers.client import CLOSED
@@ -21,6 +20,7 @@ from postroom.brokers.sqs import errors
 from postroom.brokers.sqs.names import FIFO, Source
 from postroom.brokers.sqs.url import Address
 from postroom.errors import BrokerUnavailable
+from postroom.process.daemon_threads import DaemonThreads
 
 BATCH = 10
 """The most entries in one request."""

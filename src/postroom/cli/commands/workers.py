@@ -10,10 +10,7 @@ from typing import Annotated
 import typer
 
 from postroom import events
-from postroom._internal.loops import LoopFactory, for_databases
-from postroom._internal.replacement import replaceable, restarting
 from postroom._internal.tasks import in_background
-from postroom._internal.watchdog import watching_loop
 from postroom.app import Postroom, require_unique_names
 from postroom.cli.counters import EventCounter
 from postroom.cli.event_loop import Loop, loop_factory
@@ -73,6 +70,9 @@ from postroom.drivers import MEMORY, scheme_of
 from postroom.operations.members import AnyApp, AnyConsumer
 from postroom.outboxes import Outboxes
 from postroom.outboxes.outboxes import sample_of
+from postroom.process.loops import LoopFactory, for_databases
+from postroom.process.replacement import replaceable, restarting
+from postroom.process.watchdog import watching_loop
 
 app = typer.Typer()
 

@@ -13,7 +13,6 @@ from typing import NamedTuple
 
 from postroom import events
 from postroom._internal.derived_ids import refusing_puts_without_cause
-from postroom._internal.frames import clear_locals
 from postroom.chain import in_sensitive_batch
 from postroom.connections import persistently_async
 from postroom.connections.commit_guard import CommitGuard, commits_blocked
@@ -37,6 +36,7 @@ from postroom.consumer.transactions.executor import Transaction
 from postroom.consumer.transactions.locks import LockTimeoutError
 from postroom.inbox import SeenBefore
 from postroom.message import Message, is_sensitive
+from postroom.process.frames import clear_locals
 from postroom.retry import RetryAfter
 from postroom.tracing import NO_SPAN, ProcessSpan, tracer
 

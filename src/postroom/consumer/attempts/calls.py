@@ -17,8 +17,6 @@ from typing import Any, cast
 from postroom import events
 from postroom._internal.cache import BoundedCache
 from postroom._internal.combinations import warn_once
-from postroom._internal.frames import clear_locals
-from postroom._internal.handler_work import WorkingThread, work_of
 from postroom._internal.store_extensions import CallGroups
 from postroom.abilities.workers import RecordsWorkers
 from postroom.chain import caused_by
@@ -44,6 +42,8 @@ from postroom.consumer.transactions.threads import ThreadJob, ThreadPool, Timeou
 from postroom.errors import StoreError, StoreUnavailable, printable
 from postroom.message import Message
 from postroom.outbox import PreparedPut
+from postroom.process.frames import clear_locals
+from postroom.process.handler_work import WorkingThread, work_of
 from postroom.retry import RetryAfter
 from postroom.store import InboxLookup
 

@@ -11,10 +11,10 @@ from threading import Thread
 from types import FrameType
 from typing import Any
 
-from postroom._internal.frames import coroutine_frames, frames_from, module_of, thread_frames
 from postroom.connections.detect import CLIENT_PACKAGES, client_name
 from postroom.connections.interrupts import is_in_commit_hook, roll_back_from_outside
 from postroom.consumer.scope import ContextScope
+from postroom.process.frames import coroutine_frames, frames_from, module_of, thread_frames
 
 _FORWARDING_PACKAGES = {"asyncio", "concurrent", "contextlib", "threading"}
 _CLIENT_METHODS = {"commit", "execute", "__exit__", "__aexit__"}

@@ -7,18 +7,18 @@ from collections.abc import Iterable
 from contextlib import suppress
 from pathlib import Path
 
-from postroom._internal.frames import coroutine_frames, module_of, thread_frames
-from postroom._internal.handler_work import (
+from postroom.connections.interrupts import cancel_django_statements
+from postroom.connections.tracked_threads import anyio_threads, threads_working_for
+from postroom.consumer.attempts.untracked_programs import held_programs, programs_of_own_pools
+from postroom.consumer.scope import ContextScope
+from postroom.process.frames import coroutine_frames, module_of, thread_frames
+from postroom.process.handler_work import (
     children_of_thread,
     is_of_multiprocessing,
     kill_with_descendants,
     start_time,
     work_of,
 )
-from postroom.connections.interrupts import cancel_django_statements
-from postroom.connections.tracked_threads import anyio_threads, threads_working_for
-from postroom.consumer.attempts.untracked_programs import held_programs, programs_of_own_pools
-from postroom.consumer.scope import ContextScope
 
 _FRAMES = 3
 _PLUMBING = re.compile(r"(postroom|asyncio|concurrent|contextlib|threading)\b")

@@ -5,7 +5,6 @@ from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from typing import NamedTuple, Protocol
 
-from postroom._internal.frames import clear_locals
 from postroom.abilities.workers import HandOver
 from postroom.consumer.attempts.admission import Admission
 from postroom.consumer.registration import Registration
@@ -15,6 +14,7 @@ from postroom.consumer.transactions.commit_check import NO_BACKLOG, Backlog
 from postroom.errors import HandlerTimeout
 from postroom.lane import Lane
 from postroom.message import Entry, Message
+from postroom.process.frames import clear_locals
 from postroom.tracing import NO_SPAN, ProcessSpan
 
 

@@ -7,12 +7,12 @@ from dataclasses import dataclass, replace
 from weakref import WeakSet
 
 from postroom._internal.long_attempts import LONG, RunningHandler
-from postroom._internal.replacement import has_standby, owns_process
 from postroom.connections.idle import IDLE_SECONDS, handler_pools
 from postroom.consumer.attempts.request import Attempt
 from postroom.consumer.attempts.stats import AttemptStats, Totals
 from postroom.consumer.attempts.turns import process_turns
 from postroom.consumer.options import ConsumerOptions
+from postroom.process.replacement import has_standby, owns_process
 
 PATIENCE = 900.0
 """Seconds for which a replacement that would interrupt long attempts is put off."""

@@ -14,17 +14,6 @@ import time
 from collections.abc import Mapping
 from threading import Thread
 
-from postroom._internal import watchdog
-from postroom._internal.handler_work import kill_with_descendants, work_of
-from postroom._internal.replacement import (
-    arm_exit,
-    ends_by_itself,
-    exit_if_blocked,
-    has_standby,
-    owns_process,
-    request_replacement,
-    restarts_itself,
-)
 from postroom.abilities.workers import fingerprint
 from postroom.connections.interrupts import roll_back_own_transactions
 from postroom.connections.tracked_threads import (
@@ -49,6 +38,17 @@ from postroom.consumer.options import ConsumerOptions
 from postroom.consumer.result import Result
 from postroom.consumer.scope import ContextScope
 from postroom.errors import HandlerTimeout, printable
+from postroom.process import watchdog
+from postroom.process.handler_work import kill_with_descendants, work_of
+from postroom.process.replacement import (
+    arm_exit,
+    ends_by_itself,
+    exit_if_blocked,
+    has_standby,
+    owns_process,
+    request_replacement,
+    restarts_itself,
+)
 
 _RETURN_WITHIN = 3.0
 """Seconds that a handler has to end after it was told, and again after it was interrupted."""

@@ -13,9 +13,9 @@ from types import FrameType
 from typing import Any
 
 from postroom._internal.combinations import warn_once
-from postroom._internal.frames import coroutine_frames, thread_frames
-from postroom._internal.handler_work import children_of_thread, is_of_multiprocessing, work_of
 from postroom.consumer.scope import ContextScope
+from postroom.process.frames import coroutine_frames, thread_frames
+from postroom.process.handler_work import children_of_thread, is_of_multiprocessing, work_of
 
 _PROGRAM_TYPES = (Popen, asyncio.subprocess.Process)
 _MAX_ITEMS = 100

@@ -26,7 +26,6 @@ from functools import partial
 from typing import Any, TypeVar, cast
 
 from postroom._internal.derived_ids import connections_in_use, without_cause
-from postroom._internal.handler_work import WorkingThread, work_of
 from postroom._internal.observers import Observers
 from postroom._internal.tasks import timeout_after
 from postroom.codecs.unique import options_of
@@ -63,6 +62,7 @@ from postroom.consumer.transactions.threads import ThreadBlock, ThreadJob, Threa
 from postroom.errors import HandlerTimeout, SettingsError
 from postroom.message import Message
 from postroom.outbox import Outbox, PreparedPut, SyncOutbox
+from postroom.process.handler_work import WorkingThread, work_of
 from postroom.statement import Statement
 from postroom.store import driver_of
 from postroom.tracing import NO_SPAN, ProcessSpan

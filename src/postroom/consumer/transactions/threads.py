@@ -15,12 +15,12 @@ from contextvars import Context, copy_context
 from queue import Empty, SimpleQueue
 from typing import Any, NamedTuple
 
-from postroom._internal.daemon_threads import thread_queue
 from postroom._internal.tasks import wait_at_most
 from postroom.connections.at_once import at_once
 from postroom.connections.idle import PoolKind, after_backlog, handler_pools, thread_connections
 from postroom.connections.interrupts import Interruption, resolved
 from postroom.errors import HandlerTimeout
+from postroom.process.daemon_threads import thread_queue
 
 _RETURN_WITHIN = 0.5
 """Seconds that an interrupted sync handler has to return."""

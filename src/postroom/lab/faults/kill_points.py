@@ -6,9 +6,9 @@ from contextlib import nullcontext
 from dataclasses import dataclass
 from pathlib import Path
 
-from postroom._internal import forks
 from postroom.events import Event
 from postroom.outcome import Settled
+from postroom.process import forks
 from postroom.stores.sql.dialect import Transaction
 from postroom.stores.sqlite import SqliteStore
 

@@ -7,7 +7,7 @@ from concurrent.futures import Future
 from queue import SimpleQueue
 from typing import Any, TypeVar
 
-from postroom._internal.daemon_threads import thread_queue
+from postroom.process.daemon_threads import thread_queue
 
 T = TypeVar("T")
 

@@ -9,8 +9,8 @@ from pathlib import Path
 from typing import TypeVar
 
 from postroom._internal.commit_poller import VERSION
-from postroom._internal.forks import check
 from postroom.errors import SchemaMismatch, StoreError, StoreUnavailable
+from postroom.process.forks import check
 from postroom.stores.sqlite.errors import code_of, needs_reconnect, translate
 from postroom.stores.sqlite.session import Session
 from postroom.stores.sqlite.thread import ConnectionThread

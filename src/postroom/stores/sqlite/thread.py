@@ -7,7 +7,7 @@ from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from typing import TypeVar
 
-from postroom._internal.forks import FileId, Forkable, file_id_of, notice_fork
+from postroom.process.forks import FileId, Forkable, file_id_of, notice_fork
 
 T = TypeVar("T")
 

@@ -5,12 +5,12 @@ from collections.abc import Awaitable, Callable, Sequence
 from typing import TypeVar
 
 from postroom._internal.in_memory import IN_MEMORY
-from postroom._internal.loops import for_databases
 from postroom.app import Postroom
 from postroom.errors import SettingsError
 from postroom.integrations.django.conf import databases, load_settings
 from postroom.integrations.django.isolation import isolated
 from postroom.outboxes import Outboxes
+from postroom.process.loops import for_databases
 from postroom.settings import DEFAULT_OUTBOX, Settings, unknown_outbox
 
 T = TypeVar("T")

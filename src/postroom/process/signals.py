@@ -11,7 +11,7 @@ from contextlib import contextmanager
 from types import FrameType
 from weakref import WeakSet
 
-from postroom._internal.replacement import note_stop_signal
+from postroom.process.replacement import note_stop_signal
 
 _DUPLICATE_WINDOW = 1.0
 """Seconds within which a second signal counts as a duplicate of the first."""

@@ -13,7 +13,7 @@ from contextlib import contextmanager, suppress
 from typing import NamedTuple, Protocol
 from weakref import WeakSet
 
-from postroom._internal.replacement import postpone_armed_exit, request_replacement
+from postroom.process.replacement import postpone_armed_exit, request_replacement
 
 _BLOCKED = 10
 """Seconds for which the loop or the interpreter must stand still."""

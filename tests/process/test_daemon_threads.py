@@ -2,7 +2,7 @@ import threading
 
 import pytest
 
-from postroom._internal.daemon_threads import DaemonThreads
+from postroom.process.daemon_threads import DaemonThreads
 
 
 @pytest.mark.parametrize("idle_seconds", [0, 0.0001, 0.1])

@@ -1,0 +1,1 @@
+"""Control of the host process: its signals, threads, children and replacement. Internal."""
