@@ -8,7 +8,7 @@ from importlib.machinery import ModuleSpec
 from types import ModuleType
 
 RETIRED = {
-    "browsing": "_internal.browsing",
+    "browsing": "abilities.browsing",
     "cloudevents": "_internal.cloudevents",
     "connections.dbapi": "connections.sqlite",
     "consumer.ack": "consumer.receiving.ack",
@@ -35,7 +35,7 @@ RETIRED = {
     "consumer.takeovers": "consumer.stored.lanes",
     "consumer.threads": "consumer.transactions.threads",
     "doctor": "checks.finding checks.store checks.broker checks.consumer",
-    "external": "_internal.external",
+    "external": "abilities.external",
     "integrations.sqlalchemy.outbox": "sessions.outbox",
     "limits": "message",
     "observers": "_internal.observers",

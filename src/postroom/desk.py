@@ -6,9 +6,9 @@ from datetime import datetime, timedelta
 
 from postroom._internal.arguments import check_arguments
 from postroom._internal.observers import Observers
-from postroom._internal.optional import Abilities
-from postroom._internal.running_rows import refusal, running_rows
-from postroom._internal.store_extensions import IDLE_INTERVALS
+from postroom.abilities.optional import Abilities
+from postroom.abilities.running_rows import refusal, running_rows
+from postroom.abilities.store_extensions import IDLE_INTERVALS
 from postroom.errors import SettingsError
 from postroom.events import DeskActed, Observer
 from postroom.message import Entry, State

@@ -21,7 +21,7 @@ from postroom._internal.derived_ids import (
     random_ids,
     warn_if_random,
 )
-from postroom._internal.external import Replicating, check_message, unsupported
+from postroom.abilities.external import Replicating, check_message, unsupported
 from postroom.broker import check_broker_fields
 from postroom.chain import chained, headers_size, type_of_cause
 from postroom.codecs import PutOptions, check, check_moment, encode_to

@@ -6,7 +6,7 @@ from types import SimpleNamespace
 import pytest
 
 from postroom import Consumer, Message
-from postroom._internal import reserved_rows
+from postroom.abilities import reserved_rows
 from postroom.abilities.workers import HandOver
 from postroom.consumer.failures import CancelledByRequest, FailurePolicy, LeaseLostError
 from postroom.consumer.stored.handovers import INTERRUPTED

@@ -6,7 +6,7 @@ from datetime import UTC, datetime, timedelta
 import pytest
 
 from postroom import Consumer, Message, Postroom
-from postroom._internal.gap_log import open_gaps
+from postroom.abilities.gap_log import open_gaps
 from postroom.broker import Gap
 from postroom.brokers.memory import MemoryBroker
 from postroom.errors import StoreError

@@ -10,7 +10,7 @@ import pytest
 from sqlalchemy import text
 
 from postroom import Message, Postroom, Query, RetryPolicy, Settings, State
-from postroom._internal.reserved_rows import digest_of
+from postroom.abilities.reserved_rows import digest_of
 from postroom.abilities.workers import HandOver, fingerprint
 from postroom.consumer.attempts import running, stats
 from postroom.errors import InvalidOperation, MessageNotFound

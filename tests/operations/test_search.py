@@ -8,7 +8,7 @@ from types import SimpleNamespace
 import pytest
 
 from postroom import Consumer, Message, Postroom, Query, Settings, State
-from postroom._internal.reserved_rows import AWAITS_VERSION
+from postroom.abilities.reserved_rows import AWAITS_VERSION
 from postroom.connections import run, sqlite3_transactions
 from postroom.errors import InvalidOperation, MessageNotFound
 from postroom.events import Committed

@@ -7,7 +7,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from postroom import events
-from postroom._internal.external import check_message
+from postroom.abilities.external import check_message
 from postroom.errors import InvalidMessage, StoreUnavailable
 from postroom.message import SENSITIVE, Entry, State, is_sensitive
 from postroom.outcome import Dead, Retry, Sent, Settled

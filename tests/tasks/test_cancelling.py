@@ -7,7 +7,7 @@ from unittest.mock import AsyncMock
 import pytest
 
 from postroom import Postroom, Query, State
-from postroom._internal.reserved_rows import all_workers
+from postroom.abilities.reserved_rows import all_workers
 from postroom.consumer.attempts.calls import Calls
 from postroom.consumer.attempts.stopping import HandlerStopper
 from postroom.consumer.failures import CancelledByRequest

@@ -20,7 +20,7 @@ from fastapi.concurrency import run_in_threadpool
 from sqlalchemy import event, text
 
 from postroom import Message, Postroom, Query, RetryPolicy, Settings, State
-from postroom._internal.reserved_rows import notes_id
+from postroom.abilities.reserved_rows import notes_id
 from postroom.abilities.workers import HandOver, fingerprint, running_in
 from postroom.cli.worker_limits import WorkerLimits
 from postroom.connections import tracked_threads

@@ -3,7 +3,7 @@
 from typing import TYPE_CHECKING
 
 from postroom._internal.lazy import lazy_exports
-from postroom._internal.reserved_rows import PruneRecord
+from postroom.abilities.reserved_rows import PruneRecord
 
 if TYPE_CHECKING:
     from postroom.abilities.archiving import Archivable

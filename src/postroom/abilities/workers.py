@@ -6,7 +6,7 @@ from dataclasses import dataclass
 from datetime import datetime, timedelta
 from typing import Literal, NamedTuple, Protocol, runtime_checkable
 
-from postroom._internal.reserved_rows import RUNNING_IN, worker_named_by
+from postroom.abilities.reserved_rows import RUNNING_IN, worker_named_by
 from postroom.events import SkipReason
 from postroom.lane import Lane
 from postroom.message import Entry

@@ -10,8 +10,8 @@ from functools import cached_property, partial
 from itertools import count
 from typing import TYPE_CHECKING, Self
 
-from postroom._internal.external import unsupported
 from postroom._internal.observers import Observers, Subscribers, naming
+from postroom.abilities.external import unsupported
 from postroom.broker import Broker
 from postroom.connections.sqlstates import is_transient
 from postroom.connections.tenants import register_outbox

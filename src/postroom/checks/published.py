@@ -8,7 +8,9 @@ from contextlib import aclosing
 from dataclasses import dataclass, field
 from datetime import datetime, timedelta
 
-from postroom._internal.external import (
+from postroom._internal.redact import redacted
+from postroom._internal.store_clock import StoreClock
+from postroom.abilities.external import (
     OPT_OUT,
     RESTORED,
     STALL,
@@ -17,8 +19,6 @@ from postroom._internal.external import (
     Scannable,
     Unverified,
 )
-from postroom._internal.redact import redacted
-from postroom._internal.store_clock import StoreClock
 from postroom.broker import APPLY, Broker
 from postroom.checks.backlog import DrainCheck
 from postroom.checks.finding import Finding

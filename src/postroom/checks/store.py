@@ -5,8 +5,8 @@ from collections.abc import AsyncIterator
 from datetime import UTC, datetime, timedelta
 
 from postroom._internal.clock import span
-from postroom._internal.external import Replicating, ReplicationStatus, is_external
-from postroom._internal.optional import Abilities
+from postroom.abilities.external import Replicating, ReplicationStatus, is_external
+from postroom.abilities.optional import Abilities
 from postroom.broker import Broker
 from postroom.checks.finding import Finding, from_driver
 from postroom.desk import longer_retentions

@@ -5,7 +5,7 @@ import re
 from contextlib import suppress
 from typing import Any
 
-from postroom._internal.external import (
+from postroom.abilities.external import (
     LOG_RECORD_HEADER,
     OPT_OUT,
     RESTORED,

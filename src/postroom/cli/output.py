@@ -18,9 +18,9 @@ from rich.table import Table
 from rich.text import Text
 
 from postroom._internal.clock import span
-from postroom._internal.external import error_of
 from postroom._internal.payloads import MAX_INDENTED, Payload
 from postroom._internal.redact import redacted
+from postroom.abilities.external import error_of
 from postroom.message import Entry, Message
 from postroom.operations.notices import with_outbox_option
 

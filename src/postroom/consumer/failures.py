@@ -8,8 +8,8 @@ from types import TracebackType
 from typing import Literal
 
 from postroom._internal.redact import without_credentials
-from postroom._internal.reserved_rows import CANCELLED_BY, LEASE_LOST
 from postroom._internal.sensitive_errors import has_hidden_text, hide_text
+from postroom.abilities.reserved_rows import CANCELLED_BY, LEASE_LOST
 from postroom.connections import outage
 from postroom.connections.commit_guard import SAVEPOINT_HINT, EndedByHandler, needs_savepoint_hint
 from postroom.connections.outages import caused_by_setup

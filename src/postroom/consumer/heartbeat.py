@@ -18,8 +18,8 @@ from typing import Literal
 from zlib import crc32
 
 from postroom._internal.redact import without_credentials
-from postroom._internal.skip_advice import ENOUGH, Advice, skip_advice
 from postroom._internal.tasks import timeout_after
+from postroom.abilities.skip_advice import ENOUGH, Advice, skip_advice
 from postroom.abilities.workers import RecordsWorkers, RunningAttempt, Worker, fingerprint
 from postroom.consumer.attempts.bottleneck import UsageWindow, find_bottleneck
 from postroom.consumer.attempts.request import Attempt

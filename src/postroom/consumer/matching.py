@@ -9,7 +9,7 @@ from collections.abc import Mapping
 from typing import Literal, NamedTuple
 
 from postroom._internal.patterns import is_pattern, matches_glob, matches_pattern
-from postroom._internal.reserved_rows import NO_HANDLER
+from postroom.abilities.reserved_rows import NO_HANDLER
 from postroom.chain import DESTINATION
 from postroom.codecs.foreign import envelope_types
 from postroom.consumer.registration import Registration

@@ -5,7 +5,7 @@ from datetime import timedelta
 from enum import StrEnum
 from typing import Literal, TypeVar
 
-from postroom._internal.reserved_rows import LOCKED
+from postroom.abilities.reserved_rows import LOCKED
 
 T = TypeVar("T")
 

@@ -5,8 +5,8 @@ from contextlib import nullcontext
 from dataclasses import replace
 
 from postroom import events
-from postroom._internal.long_attempts import running_handlers
 from postroom._internal.tasks import cancel_until_done, task_group
+from postroom.abilities.long_attempts import running_handlers
 from postroom.abilities.workers import RecordsWorkers
 from postroom.broker import Delivery, GapReporter, Subscriber
 from postroom.consumer.attempts.admission import Admission

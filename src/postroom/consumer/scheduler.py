@@ -13,8 +13,8 @@ from datetime import datetime, timedelta
 from typing import Protocol, cast
 
 from postroom._internal.observers import Observers
-from postroom._internal.optional import Abilities
 from postroom._internal.tasks import wait_at_most
+from postroom.abilities.optional import Abilities
 from postroom.abilities.tasks import RunsTasks, ScheduleRecord
 from postroom.abilities.workers import Worker
 from postroom.consumer import shared_schedules

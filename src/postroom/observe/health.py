@@ -12,14 +12,14 @@ from typing import Any
 
 from postroom import events
 from postroom._internal.durations import DEFAULT_LIMIT
-from postroom._internal.long_attempts import (
+from postroom._internal.redact import redacted
+from postroom.abilities.long_attempts import (
     LONG,
     ReadHandlers,
     RunningHandler,
     is_overdue,
     running_handlers,
 )
-from postroom._internal.redact import redacted
 from postroom.observe.probe_server import Response, Routes, json_response, served
 from postroom.observe.rejections import Rejections
 from postroom.observe.stalls import Stall

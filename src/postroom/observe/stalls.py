@@ -16,8 +16,8 @@ from pathlib import Path
 from secrets import token_hex
 from typing import NamedTuple
 
-from postroom._internal.optional import Abilities
-from postroom._internal.reserved_rows import StallReport, stalls_id
+from postroom.abilities.optional import Abilities
+from postroom.abilities.reserved_rows import StallReport, stalls_id
 from postroom.errors import StoreError
 from postroom.store import FailureLog, Store, Writer
 

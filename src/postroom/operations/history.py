@@ -8,12 +8,12 @@ from contextlib import suppress
 from datetime import UTC, datetime, timedelta
 from typing import Any, NamedTuple
 
-from postroom._internal.audit_reader import AuditReader
 from postroom._internal.clock import to_micros
-from postroom._internal.optional import Abilities
-from postroom._internal.reserved_rows import PruneRecord
-from postroom._internal.store_extensions import POSITIONS_KEPT
+from postroom.abilities.audit_reader import AuditReader
+from postroom.abilities.optional import Abilities
 from postroom.abilities.reconciling import SentRow
+from postroom.abilities.reserved_rows import PruneRecord
+from postroom.abilities.store_extensions import POSITIONS_KEPT
 from postroom.consumer import Consumer
 from postroom.operations.sources import Database, Sources
 from postroom.store import AuditRecord, Store, consumer_of

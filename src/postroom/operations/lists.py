@@ -8,10 +8,10 @@ from itertools import islice
 from typing import Generic, TypeVar
 
 from postroom._internal.arguments import check_arguments
-from postroom._internal.browsing import Place
 from postroom._internal.clock import to_micros
-from postroom._internal.reserved_rows import prune_sentence
-from postroom._internal.running_rows import is_handed_over
+from postroom.abilities.browsing import Place
+from postroom.abilities.reserved_rows import prune_sentence
+from postroom.abilities.running_rows import is_handed_over
 from postroom.app import Postroom
 from postroom.consumer import Consumer
 from postroom.errors import InvalidOperation

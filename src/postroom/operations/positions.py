@@ -12,7 +12,7 @@ from dataclasses import replace
 from typing import NamedTuple
 
 from postroom._internal.clock import to_micros
-from postroom._internal.optional import Abilities
+from postroom.abilities.optional import Abilities
 from postroom.abilities.reconciling import SentRow
 from postroom.errors import InvalidOperation
 from postroom.message import State

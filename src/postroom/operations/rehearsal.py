@@ -7,7 +7,7 @@ from functools import partial
 from typing import Literal
 
 from postroom._internal.patterns import check_globs, matches_glob
-from postroom._internal.skip_advice import rule_advice
+from postroom.abilities.skip_advice import rule_advice
 from postroom.abilities.workers import RuleStats
 from postroom.broker import Keeper, Sample, Sampler, Source
 from postroom.consumer import Consumer

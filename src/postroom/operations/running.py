@@ -5,7 +5,7 @@ from dataclasses import asdict, dataclass
 from datetime import datetime
 
 from postroom._internal.clock import span
-from postroom._internal.optional import Abilities
+from postroom.abilities.optional import Abilities
 from postroom.abilities.workers import RunningAttempt, Worker
 from postroom.consumer.failure_hooks import hook_type_of
 from postroom.operations.sources import Database, Sources

@@ -11,9 +11,9 @@ from dataclasses import dataclass, field, replace
 from datetime import datetime, timedelta
 from functools import partial
 
-from postroom._internal.browsing import RangeSearchable
 from postroom._internal.clock import from_micros, to_micros
-from postroom._internal.optional import Abilities
+from postroom.abilities.browsing import RangeSearchable
+from postroom.abilities.optional import Abilities
 from postroom.chain import header_of
 from postroom.message import Entry, State
 from postroom.store import Query

@@ -6,8 +6,8 @@ from dataclasses import dataclass, field, replace
 from typing import Self, TypeVar
 
 from postroom._internal.arguments import check_arguments
-from postroom._internal.optional import Abilities
 from postroom._internal.redact import redacted
+from postroom.abilities.optional import Abilities
 from postroom.app import Postroom
 from postroom.broker import Introduced, Keeper, QueueStatus
 from postroom.checks import store as store_checks

@@ -3,7 +3,7 @@
 from collections.abc import Collection, Mapping, Sequence
 from dataclasses import replace
 
-from postroom._internal.type_spellings import TypeSpellings
+from postroom.abilities.type_spellings import TypeSpellings
 from postroom.errors import InvalidOperation
 from postroom.message import Entry, State
 from postroom.operations.selection import UNSTORABLE, Selection, known_consumers, query_of

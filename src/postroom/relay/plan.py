@@ -4,7 +4,7 @@ from collections.abc import Container, Sequence
 from dataclasses import dataclass, field
 from datetime import datetime
 
-from postroom._internal.reserved_rows import HAS_EXPIRED
+from postroom.abilities.reserved_rows import HAS_EXPIRED
 from postroom.lane import lane_of
 from postroom.message import Entry
 from postroom.outcome import Dead, Settled

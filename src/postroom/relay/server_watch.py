@@ -7,13 +7,13 @@ from functools import partial
 from inspect import getattr_static
 
 from postroom._internal.observers import Observers
-from postroom._internal.reserved_rows import RELAYS
 from postroom.abilities.failover import (
     REPAIR,
     FollowsFailovers,
     OtherServerError,
     describe_change,
 )
+from postroom.abilities.reserved_rows import RELAYS
 from postroom.errors import StoreError
 from postroom.events import Warned
 

@@ -8,7 +8,7 @@ from postroom import events
 from postroom._internal.clock import Clock
 from postroom._internal.observers import Observers
 from postroom._internal.store_clock import REFRESH_SECONDS, StoreClock
-from postroom._internal.store_extensions import ResumedLanes
+from postroom.abilities.store_extensions import ResumedLanes
 from postroom.errors import StoreError
 from postroom.lane import Lane
 from postroom.relay.intervals import Intervals

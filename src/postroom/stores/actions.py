@@ -6,8 +6,8 @@ from dataclasses import dataclass
 from datetime import datetime, timedelta
 
 from postroom._internal.clock import span_micros
-from postroom._internal.reserved_rows import PruneRecord
-from postroom._internal.store_extensions import IDLE_INTERVALS, POSITIONS_KEPT
+from postroom.abilities.reserved_rows import PruneRecord
+from postroom.abilities.store_extensions import IDLE_INTERVALS, POSITIONS_KEPT
 from postroom.message import State
 from postroom.store import Query, consumer_of
 

@@ -4,7 +4,7 @@ from collections import Counter
 from collections.abc import Collection, Mapping, Sequence
 from dataclasses import dataclass
 
-from postroom._internal.store_extensions import Load
+from postroom.abilities.store_extensions import Load
 from postroom.lane import LANES
 
 LaneId = tuple[str, int]

@@ -10,9 +10,9 @@ from typing import Any, cast
 
 from postroom._internal.clock import from_micros, nearest_moment, to_micros
 from postroom._internal.derived_ids import REPROCESS
-from postroom._internal.external import MARK
 from postroom._internal.fast_init import draft_of
 from postroom.abilities.debouncing import QueuedRow
+from postroom.abilities.external import MARK
 from postroom.abilities.tasks import TICK
 from postroom.lane import Lane, lane_of
 from postroom.message import NO_HEADERS, REPLAY, Entry, Message, State

@@ -10,7 +10,7 @@ from dataclasses import dataclass, replace
 from hashlib import sha256
 
 from postroom._internal.combinations import warn_once
-from postroom._internal.reserved_rows import webhook_ids
+from postroom.abilities.reserved_rows import webhook_ids
 from postroom.consumer import Consumer
 from postroom.message import Message
 from postroom.statement import Statement

@@ -12,7 +12,7 @@ import pytest
 from psycopg2.extras import LogicalReplicationConnection
 
 from postroom import Message, Route, Routes, SyncOutbox
-from postroom._internal.external import RESTORED, Published
+from postroom.abilities.external import RESTORED, Published
 from postroom.cli.debezium_setup import connector, setup_sql, wait_until_published
 from postroom.errors import OperationError
 from postroom.lab.servers import postgresql

@@ -23,9 +23,9 @@ from urllib.parse import parse_qsl
 from confluent_kafka import KafkaException
 
 from postroom._internal.clock import check_span, span, to_micros
-from postroom._internal.external import Published
 from postroom._internal.store_clock import store_now
 from postroom._internal.tasks import timeout_after
+from postroom.abilities.external import Published
 from postroom.broker import (
     ALL_TOPICS,
     APPLY,

@@ -11,7 +11,7 @@ from typing import Any
 from confluent_kafka import OFFSET_END, Consumer, KafkaException, TopicPartition
 from confluent_kafka import Message as KafkaRecord
 
-from postroom._internal.external import Published
+from postroom.abilities.external import Published
 from postroom.broker import Sample
 from postroom.brokers.kafka.errors import describe, error_of
 from postroom.brokers.kafka.mapping import (

@@ -7,8 +7,8 @@ from typing import Annotated
 
 import typer
 
-from postroom._internal.external import error_of
-from postroom._internal.running_rows import shown_state
+from postroom.abilities.external import error_of
+from postroom.abilities.running_rows import shown_state
 from postroom.cli.exit_codes import InvalidUsage
 from postroom.cli.filters import Key, Limit, Type, parse_selection
 from postroom.cli.loader import Consumers

@@ -7,8 +7,8 @@ from pathlib import Path
 
 import typer
 
-from postroom._internal.optional import Abilities
 from postroom._internal.redact import redacted
+from postroom.abilities.optional import Abilities
 from postroom.app import Postroom, driver_url
 from postroom.checks.store import alembic
 from postroom.cli.exit_codes import CommandFailed, InvalidUsage, exit_code_for

@@ -7,8 +7,8 @@ from typing import Annotated, Any
 
 import typer
 
-from postroom._internal.optional import Abilities
-from postroom._internal.running_rows import shown_state
+from postroom.abilities.optional import Abilities
+from postroom.abilities.running_rows import shown_state
 from postroom.app import Postroom
 from postroom.cli.commands.find import Complete, print_search_notices
 from postroom.cli.exit_codes import CommandFailed, Exit, suggesting

@@ -17,7 +17,7 @@ from typing import Any, cast
 from postroom import events
 from postroom._internal.cache import BoundedCache
 from postroom._internal.combinations import warn_once
-from postroom._internal.store_extensions import CallGroups
+from postroom.abilities.store_extensions import CallGroups
 from postroom.abilities.workers import RecordsWorkers
 from postroom.chain import caused_by
 from postroom.connections import persistently_async

@@ -12,8 +12,8 @@ from collections.abc import Mapping
 from contextlib import suppress
 
 from postroom._internal.combinations import warn_once
-from postroom._internal.optional import KeepsCancellations
-from postroom._internal.reserved_rows import all_workers, digest_of
+from postroom.abilities.optional import KeepsCancellations
+from postroom.abilities.reserved_rows import all_workers, digest_of
 from postroom.abilities.workers import fingerprint
 from postroom.consumer.attempts.running import RunningAttempts
 from postroom.consumer.attempts.stopping import HandlerStopper

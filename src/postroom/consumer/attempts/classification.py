@@ -10,7 +10,7 @@ from contextlib import suppress
 
 from postroom._internal.cache import BoundedCache
 from postroom._internal.clock import Clock
-from postroom._internal.reserved_rows import AWAITS_PEER
+from postroom.abilities.reserved_rows import AWAITS_PEER
 from postroom.connections import outage
 from postroom.connections.commit_guard import EndedByHandler
 from postroom.connections.outages import (

@@ -6,7 +6,7 @@ import time
 from dataclasses import dataclass, replace
 from weakref import WeakSet
 
-from postroom._internal.long_attempts import LONG, RunningHandler
+from postroom.abilities.long_attempts import LONG, RunningHandler
 from postroom.connections.idle import IDLE_SECONDS, handler_pools
 from postroom.consumer.attempts.request import Attempt
 from postroom.consumer.attempts.stats import AttemptStats, Totals

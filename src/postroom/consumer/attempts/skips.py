@@ -7,8 +7,8 @@ from dataclasses import dataclass
 from datetime import datetime
 
 from postroom import events
-from postroom._internal.reserved_rows import HAS_EXPIRED
 from postroom._internal.skips import TypeLabels
+from postroom.abilities.reserved_rows import HAS_EXPIRED
 from postroom.abilities.workers import SkipCount, Worker
 from postroom.consumer.failures import skip_event
 from postroom.message import Message

@@ -10,9 +10,9 @@ import time
 from collections.abc import Mapping
 from contextlib import suppress
 
-from postroom._internal.browsing import BLOCK, Browsable, Checksum
 from postroom._internal.cache import BoundedCache
 from postroom._internal.tasks import timeout_after
+from postroom.abilities.browsing import BLOCK, Browsable, Checksum
 from postroom.connections.commit_guard import ENDED_BY_HANDLER
 from postroom.consumer.options import ConsumerOptions
 from postroom.errors import StoreError

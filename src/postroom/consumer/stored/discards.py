@@ -4,8 +4,8 @@ import asyncio
 import math
 import time
 
-from postroom._internal.optional import KeepsCancellations
-from postroom._internal.running_rows import DISCARD_NOTICED_WITHIN
+from postroom.abilities.optional import KeepsCancellations
+from postroom.abilities.running_rows import DISCARD_NOTICED_WITHIN
 from postroom.consumer.stored.read_ahead import ReadAhead
 from postroom.errors import StoreError
 from postroom.store import Store

@@ -7,8 +7,8 @@ from contextlib import suppress
 from datetime import datetime, timedelta
 
 from postroom import events
-from postroom._internal.reserved_rows import waits_for_version
 from postroom._internal.tasks import cancel_until_done, task_group
+from postroom.abilities.reserved_rows import waits_for_version
 from postroom.consumer.attempts.shared import SharedParts
 from postroom.consumer.receiving.catch_up import CatchUp
 from postroom.consumer.versions import (

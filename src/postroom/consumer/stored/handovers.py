@@ -13,8 +13,8 @@ from datetime import timedelta
 from typing import cast
 
 from postroom._internal.cache import BoundedCache
-from postroom._internal.reserved_rows import AWAITS_KEY, WAS_INTERRUPTED
 from postroom._internal.tasks import timeout_after, to_its_end
+from postroom.abilities.reserved_rows import AWAITS_KEY, WAS_INTERRUPTED
 from postroom.abilities.workers import HandOver, RecordsWorkers, running_in
 from postroom.consumer.attempts.shared import SharedParts
 from postroom.consumer.stored.outcomes import HANDLED

@@ -5,7 +5,7 @@ from dataclasses import dataclass
 from datetime import datetime
 
 from postroom._internal.cache import BoundedCache
-from postroom._internal.store_extensions import Load
+from postroom.abilities.store_extensions import Load
 from postroom.consumer.attempts.shared import SharedParts
 from postroom.consumer.options import ConsumerOptions
 from postroom.consumer.stored.read_ahead import Key, ReadAhead, Row

@@ -11,8 +11,8 @@ from typing import cast
 
 from postroom import events
 from postroom._internal.observers import Observers
-from postroom._internal.store_extensions import LOAD_AWARE_DRIVERS
 from postroom._internal.tasks import task_group, wait_at_most
+from postroom.abilities.store_extensions import LOAD_AWARE_DRIVERS
 from postroom.consumer.attempts.shared import SharedParts
 from postroom.consumer.options import ConsumerOptions
 from postroom.consumer.receiving.catch_up import CatchUp

@@ -3,7 +3,7 @@
 from collections.abc import Callable
 from datetime import datetime, timedelta
 
-from postroom._internal.reserved_rows import HAS_EXPIRED
+from postroom.abilities.reserved_rows import HAS_EXPIRED
 from postroom.abilities.tasks import TICK
 from postroom.codecs.unique import DEBOUNCE
 from postroom.consumer.attempts.request import Attempt

@@ -9,8 +9,8 @@ from dataclasses import dataclass, field, replace
 from datetime import datetime
 from typing import cast
 
-from postroom._internal.optional import Abilities
-from postroom._internal.reserved_rows import lacks_handler
+from postroom.abilities.optional import Abilities
+from postroom.abilities.reserved_rows import lacks_handler
 from postroom.abilities.tasks import is_replayed, skip_detail, tick_time
 from postroom.consumer.attempts.admission import Admission
 from postroom.consumer.attempts.shared import SharedParts

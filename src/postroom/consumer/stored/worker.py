@@ -20,9 +20,9 @@ from functools import partial
 
 from postroom import events
 from postroom._internal.observers import Observers
-from postroom._internal.reserved_rows import LEASE_LOST, met_other_attempt
-from postroom._internal.store_extensions import LOAD_AWARE_DRIVERS, Load
 from postroom.abilities.failover import CommitsLostError, OtherServerError
+from postroom.abilities.reserved_rows import LEASE_LOST, met_other_attempt
+from postroom.abilities.store_extensions import LOAD_AWARE_DRIVERS, Load
 from postroom.abilities.workers import running_in
 from postroom.consumer.attempts.admission import NOT_ADMITTED, Admission, RateToken, Slot
 from postroom.consumer.attempts.request import Attempt, LeasedRow

@@ -8,8 +8,8 @@ from contextlib import suppress
 from datetime import timedelta
 from typing import TypeVar
 
-from postroom._internal.reserved_rows import probe_id
-from postroom._internal.store_extensions import CallGroups
+from postroom.abilities.reserved_rows import probe_id
+from postroom.abilities.store_extensions import CallGroups
 from postroom.connections import outage
 from postroom.connections.outages import caused_by_server
 from postroom.connections.transaction import JoinedTransaction

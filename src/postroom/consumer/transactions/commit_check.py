@@ -10,9 +10,9 @@ from functools import partial
 from itertools import count
 from typing import NamedTuple, TypeVar, cast
 
-from postroom._internal.reserved_rows import probe_id
-from postroom._internal.store_extensions import CallGroups
 from postroom._internal.tasks import timeout_after
+from postroom.abilities.reserved_rows import probe_id
+from postroom.abilities.store_extensions import CallGroups
 from postroom.connections.asyncpg import checked_commit
 from postroom.connections.detect import SUPPRESSED
 from postroom.connections.outages import conflict

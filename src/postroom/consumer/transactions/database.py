@@ -13,9 +13,9 @@ from typing import TypeVar, cast
 from postroom import events
 from postroom._internal.derived_ids import RowCheck
 from postroom._internal.observers import Observers
-from postroom._internal.reserved_rows import probe_id
 from postroom._internal.tasks import timeout_after
 from postroom.abilities.failover import OtherServerError
+from postroom.abilities.reserved_rows import probe_id
 from postroom.connections import outage, persistently_async
 from postroom.connections.interrupts import note_pool
 from postroom.connections.logins import explain_timeout

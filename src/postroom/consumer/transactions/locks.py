@@ -13,7 +13,7 @@ from typing import Any, TypeVar
 from postroom import events
 from postroom._internal.cache import BoundedCache
 from postroom._internal.observers import Observers
-from postroom._internal.reserved_rows import LOCK_ADVICE, LOCKED
+from postroom.abilities.reserved_rows import LOCK_ADVICE, LOCKED
 from postroom.consumer.options import ConsumerOptions
 from postroom.consumer.transactions.executor import Interruptible, Transaction
 from postroom.errors import HandlerTimeout

@@ -11,7 +11,6 @@ from collections.abc import Awaitable, Callable
 
 from postroom._internal.cache import BoundedCache
 from postroom._internal.observers import Observers
-from postroom._internal.store_extensions import MarksOnServer
 from postroom.abilities.failover import (
     PAUSE_ACTOR,
     PAUSE_REASON,
@@ -19,6 +18,7 @@ from postroom.abilities.failover import (
     HandledOn,
     OtherServerError,
 )
+from postroom.abilities.store_extensions import MarksOnServer
 from postroom.connections.commit_guard import CommitGuard
 from postroom.connections.interrupts import connection_ids
 from postroom.connections.transaction import JoinedTransaction

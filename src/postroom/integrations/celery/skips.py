@@ -15,7 +15,7 @@ from celery import Task
 from kombu.utils import json
 
 from postroom._internal.cache import BoundedCache
-from postroom._internal.optional import Abilities
+from postroom.abilities.optional import Abilities
 from postroom.errors import StoreError, StoreUnavailable, Undecodable
 from postroom.integrations.celery.recording import Publication, record
 from postroom.message import Message, made_at

@@ -10,8 +10,8 @@ from typing import Literal, cast
 
 from postroom import ids
 from postroom._internal.arguments import check_arguments
-from postroom._internal.reserved_rows import CANCELLED_BY, all_workers, digest_of
-from postroom._internal.running_rows import is_handed_over
+from postroom.abilities.reserved_rows import CANCELLED_BY, all_workers, digest_of
+from postroom.abilities.running_rows import is_handed_over
 from postroom.abilities.workers import RecordsWorkers, Worker, fingerprint
 from postroom.codecs.unique import debounce_name
 from postroom.errors import (

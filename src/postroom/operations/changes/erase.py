@@ -13,9 +13,9 @@ from pathlib import Path
 from typing import Literal, cast
 
 from postroom._internal.arguments import check_arguments
-from postroom._internal.external import VERIFIED_ONLY, Replicating
-from postroom._internal.reserved_rows import PruneRecord, notes_id
 from postroom.abilities.erasing import ERASED, BrokerCopy, Erasable, ErasableBroker, KeyRow, Subject
+from postroom.abilities.external import VERIFIED_ONLY, Replicating
+from postroom.abilities.reserved_rows import PruneRecord, notes_id
 from postroom.app import Postroom
 from postroom.consumer import Consumer
 from postroom.errors import InvalidOperation

@@ -7,7 +7,7 @@ from typing import NamedTuple
 
 from postroom import ids
 from postroom._internal.clock import span
-from postroom._internal.reserved_rows import CANCELLED_BY
+from postroom.abilities.reserved_rows import CANCELLED_BY
 from postroom.connections.commit_guard import ENDED_BY_HANDLER
 from postroom.consumer import Consumer
 from postroom.errors import DuplicateRisk, InvalidOperation

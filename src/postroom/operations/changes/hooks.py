@@ -4,8 +4,8 @@ from collections import defaultdict
 from collections.abc import AsyncIterator, Collection, Iterator, Sequence
 from dataclasses import replace
 
-from postroom._internal.optional import Abilities
 from postroom.abilities.erasing import KeyRow
+from postroom.abilities.optional import Abilities
 from postroom.consumer.failure_hooks import (
     CALL_KEY,
     call_id_of,

@@ -3,7 +3,7 @@
 from contextlib import aclosing
 from functools import cache
 
-from postroom._internal.optional import Abilities
+from postroom.abilities.optional import Abilities
 from postroom.abilities.reconciling import UNSENT
 from postroom.operations.groups import by_consumer, has_handler
 from postroom.operations.notices import Notice

@@ -7,7 +7,7 @@ from pathlib import Path
 
 from postroom._internal.arguments import check_arguments
 from postroom._internal.clock import LONGEST, span
-from postroom._internal.external import Replicating
+from postroom.abilities.external import Replicating
 from postroom.app import Postroom
 from postroom.checks.backlog import DrainCheck
 from postroom.checks.published import VerifyingDesk

@@ -5,8 +5,8 @@ from collections.abc import Collection, Sequence
 from dataclasses import replace
 from typing import Literal
 
-from postroom._internal.optional import Abilities
-from postroom._internal.reserved_rows import waits_without_failure
+from postroom.abilities.optional import Abilities
+from postroom.abilities.reserved_rows import waits_without_failure
 from postroom.broker import QueueStatus
 from postroom.message import Entry, State
 from postroom.operations.changes.model import Action, Outcome

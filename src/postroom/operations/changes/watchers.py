@@ -4,8 +4,8 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from typing import Literal
 
-from postroom._internal.optional import Abilities
-from postroom._internal.reserved_rows import waits_for_version, waits_without_failure
+from postroom.abilities.optional import Abilities
+from postroom.abilities.reserved_rows import waits_for_version, waits_without_failure
 from postroom.message import Entry, State
 from postroom.operations.changes.refs import MessageRef, make_ref
 from postroom.operations.changes.track import arrivals, unsent_rows

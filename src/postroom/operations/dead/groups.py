@@ -10,9 +10,9 @@ from dataclasses import dataclass
 from datetime import datetime
 from typing import NamedTuple
 
-from postroom._internal.browsing import Browsable
 from postroom._internal.clock import nearest_moment, to_micros
-from postroom._internal.type_spellings import matches_type
+from postroom.abilities.browsing import Browsable
+from postroom.abilities.type_spellings import matches_type
 from postroom.message import State
 from postroom.operations.dead.causes import cause_id
 from postroom.operations.dead.index import SEQ_MASK, SHIFT, DeadIndex, Kind, Marks

@@ -6,7 +6,7 @@ from collections import defaultdict
 from collections.abc import Iterator, Mapping, Sequence
 from typing import NamedTuple
 
-from postroom._internal.browsing import BLOCK, TIME_MODULUS, Browsable, Checksum, DeadRows
+from postroom.abilities.browsing import BLOCK, TIME_MODULUS, Browsable, Checksum, DeadRows
 from postroom.operations.dead.causes import CauseCache
 
 _READ = 4000

@@ -7,7 +7,7 @@ from dataclasses import dataclass, replace
 from typing import Self
 
 from postroom._internal.arguments import check_fields
-from postroom._internal.running_rows import are_running, is_handed_over, refusal, running_rows
+from postroom.abilities.running_rows import are_running, is_handed_over, refusal, running_rows
 from postroom.broker import Keeper
 from postroom.errors import (
     AmbiguousPosition,

@@ -5,7 +5,7 @@ from dataclasses import dataclass, field, replace
 from datetime import UTC, datetime
 from functools import partial
 
-from postroom._internal.external import error_of
+from postroom.abilities.external import error_of
 from postroom.broker import DeadLetter, DeadLetterLookup, Keeper, QueueStatus
 from postroom.consumer import Consumer
 from postroom.consumer.receiving.identifier import Identifier

@@ -5,7 +5,7 @@ from datetime import datetime, timedelta
 
 from postroom._internal import shell
 from postroom._internal.clock import span
-from postroom._internal.long_attempts import is_overdue
+from postroom.abilities.long_attempts import is_overdue
 from postroom.abilities.workers import Worker
 from postroom.broker import QueueStatus
 from postroom.message import Entry, State

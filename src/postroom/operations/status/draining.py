@@ -6,9 +6,9 @@ from dataclasses import replace
 from datetime import timedelta
 from typing import cast
 
-from postroom._internal.optional import Abilities
-from postroom._internal.reserved_rows import AWAITS_HANDLER
-from postroom._internal.running_rows import is_handed_over, running_rows
+from postroom.abilities.optional import Abilities
+from postroom.abilities.reserved_rows import AWAITS_HANDLER
+from postroom.abilities.running_rows import is_handed_over, running_rows
 from postroom.app import Postroom
 from postroom.broker import ALL_TOPICS, Keeper
 from postroom.consumer import Consumer

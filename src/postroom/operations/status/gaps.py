@@ -3,7 +3,7 @@
 from collections import Counter
 from collections.abc import Collection, Iterator
 
-from postroom._internal.gap_log import CLEARED, GapLog, open_gaps, write_gap
+from postroom.abilities.gap_log import CLEARED, GapLog, open_gaps, write_gap
 from postroom.broker import Gap
 from postroom.checks.finding import CONSUMER_PATH
 from postroom.operations.groups import consumer_of_group, is_own_group

@@ -7,8 +7,8 @@ from datetime import datetime, timedelta
 
 from postroom._internal import shell
 from postroom._internal.clock import span
-from postroom._internal.external import ReplicationStatus
-from postroom._internal.reserved_rows import NO_HANDLER
+from postroom.abilities.external import ReplicationStatus
+from postroom.abilities.reserved_rows import NO_HANDLER
 from postroom.app import Postroom
 from postroom.broker import (
     ALL_TOPICS,

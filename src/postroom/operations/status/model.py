@@ -5,8 +5,8 @@ from dataclasses import dataclass, field
 from datetime import datetime, timedelta
 from typing import Literal
 
-from postroom._internal.external import ReplicationStatus
-from postroom._internal.skip_advice import total_skips
+from postroom.abilities.external import ReplicationStatus
+from postroom.abilities.skip_advice import total_skips
 from postroom.abilities.tasks import ScheduleRecord
 from postroom.abilities.workers import SkipCount, Worker
 from postroom.broker import Gap, QueueStatus

@@ -11,11 +11,11 @@ from functools import partial
 from typing import Any
 
 from postroom._internal.clock import LONGEST
-from postroom._internal.gap_log import GapLog
 from postroom._internal.redact import redacted
-from postroom._internal.reserved_rows import waits_without_failure
-from postroom._internal.running_rows import is_handed_over
 from postroom._internal.tasks import timeout_after
+from postroom.abilities.gap_log import GapLog
+from postroom.abilities.reserved_rows import waits_without_failure
+from postroom.abilities.running_rows import is_handed_over
 from postroom.abilities.workers import Worker
 from postroom.app import Postroom
 from postroom.broker import ALL_TOPICS, BacklogReader, Keeper, LagReader, QueueStatus

@@ -8,8 +8,8 @@ from typing import Literal
 
 from postroom._internal import shell
 from postroom._internal.clock import span
-from postroom._internal.optional import Abilities
 from postroom.abilities.debouncing import Debounces
+from postroom.abilities.optional import Abilities
 from postroom.abilities.tasks import ScheduleRecord, is_replayed, tick_time
 from postroom.abilities.workers import Worker, running_in
 from postroom.consumer import Consumer

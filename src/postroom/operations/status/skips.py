@@ -2,7 +2,7 @@
 
 from collections.abc import Iterator
 
-from postroom._internal.skip_advice import skip_advice
+from postroom.abilities.skip_advice import skip_advice
 from postroom.operations.notices import Notice
 from postroom.operations.status.model import Status
 

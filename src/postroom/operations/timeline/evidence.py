@@ -5,10 +5,10 @@ from dataclasses import dataclass, field, replace
 from datetime import datetime
 from functools import partial
 
-from postroom._internal.browsing import Participants
-from postroom._internal.optional import Abilities
-from postroom._internal.reserved_rows import notes_id
-from postroom._internal.running_rows import is_handed_over
+from postroom.abilities.browsing import Participants
+from postroom.abilities.optional import Abilities
+from postroom.abilities.reserved_rows import notes_id
+from postroom.abilities.running_rows import is_handed_over
 from postroom.abilities.workers import FinishedAttempt, Worker, fingerprint
 from postroom.app import Postroom
 from postroom.broker import DeadLetter, DeadLetterLookup, Introduced, Keeper, QueueStatus

@@ -4,9 +4,9 @@ from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace
 from datetime import datetime
 
-from postroom._internal.external import is_external
 from postroom._internal.redact import redacted
-from postroom._internal.reserved_rows import waits_without_failure
+from postroom.abilities.external import is_external
+from postroom.abilities.reserved_rows import waits_without_failure
 from postroom.chain import CAUSATION, header_of
 from postroom.message import Entry, State
 from postroom.operations.dead.sources import NEVER

@@ -5,13 +5,13 @@ from dataclasses import dataclass, replace
 from datetime import UTC, datetime
 from typing import Literal
 
-from postroom._internal.reserved_rows import (
+from postroom.abilities.reserved_rows import (
     CANCELLED_BY,
     HAS_EXPIRED,
     waits_for_version,
     waits_without_failure,
 )
-from postroom._internal.running_rows import is_handed_over
+from postroom.abilities.running_rows import is_handed_over
 from postroom.abilities.workers import Worker, fingerprint, running_in
 from postroom.app import Postroom
 from postroom.consumer.failure_hooks import queued_hook_id

@@ -5,7 +5,7 @@ from dataclasses import dataclass, field, replace
 from datetime import datetime, timedelta
 
 from postroom._internal.clock import Clock, from_micros, to_micros
-from postroom._internal.reserved_rows import retention_key
+from postroom.abilities.reserved_rows import retention_key
 from postroom.errors import InvalidMessage
 from postroom.lane import lane_of
 from postroom.message import Entry, Message, State

@@ -3,7 +3,7 @@
 from collections.abc import Mapping, Sequence
 from datetime import datetime, timedelta
 
-from postroom._internal.store_extensions import IDLE_INTERVALS
+from postroom.abilities.store_extensions import IDLE_INTERVALS
 from postroom.store import InboxStatus, RelayStatus, inbox_route
 from postroom.stores.actions import Cutoffs, idle_interval
 from postroom.stores.memory.tables import Mark

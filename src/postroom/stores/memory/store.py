@@ -7,13 +7,13 @@ from dataclasses import replace
 from datetime import datetime, timedelta
 
 from postroom._internal.clock import Clock, SystemClock, span_micros, to_micros
-from postroom._internal.optional import Abilities
-from postroom._internal.reserved_rows import all_workers, bucket_key, retention_key
-from postroom._internal.store_extensions import ResumedLanes
 from postroom.abilities.debouncing import QueuedRow
 from postroom.abilities.erasing import KeyRow, Subject, Trace
 from postroom.abilities.failover import PAUSE_ACTOR, PAUSE_REASON, ServerRecord, unrecorded_change
+from postroom.abilities.optional import Abilities
 from postroom.abilities.reconciling import SentRow
+from postroom.abilities.reserved_rows import all_workers, bucket_key, retention_key
+from postroom.abilities.store_extensions import ResumedLanes
 from postroom.abilities.tasks import ScheduleRecord, hooks_of, skip_detail
 from postroom.abilities.workers import HandOver, Worker, fingerprint, running_in
 from postroom.lane import Lane, LeasedLanes, Pause

@@ -8,9 +8,9 @@ from itertools import islice
 from typing import assert_never
 
 from postroom._internal.clock import to_micros
-from postroom._internal.type_spellings import matches_type
 from postroom.abilities.failover import CommitsLostError, HandledOn, OtherServerError, ServerRecord
 from postroom.abilities.tasks import ScheduleRecord
+from postroom.abilities.type_spellings import matches_type
 from postroom.abilities.workers import HandOver
 from postroom.errors import StoreUnavailable
 from postroom.lane import Lane, Pause, lane_of

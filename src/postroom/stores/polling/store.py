@@ -15,8 +15,8 @@ from postroom._internal.clock import (
     from_micros,
     to_micros,
 )
-from postroom._internal.store_extensions import IDLE_INTERVALS
 from postroom.abilities.finding_work import PendingWork
+from postroom.abilities.store_extensions import IDLE_INTERVALS
 from postroom.lane import Lane
 from postroom.message import Entry
 from postroom.outcome import Settled

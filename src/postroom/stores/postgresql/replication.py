@@ -23,7 +23,7 @@ from functools import partial
 from typing import Any
 
 from postroom._internal.clock import from_micros, span, span_micros
-from postroom._internal.external import (
+from postroom.abilities.external import (
     LOG_RECORD_HEADER,
     RESTORED,
     STALL,

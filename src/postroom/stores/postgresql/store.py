@@ -13,7 +13,7 @@ from urllib.parse import quote, urlencode
 from asyncpg import QueryCanceledError
 
 from postroom._internal.clock import Clock, SystemClock, from_micros, to_micros
-from postroom._internal.external import (
+from postroom.abilities.external import (
     RESTORED,
     VERIFIED_ONLY,
     Published,

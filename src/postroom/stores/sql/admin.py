@@ -5,10 +5,10 @@ from collections.abc import Awaitable, Callable, Collection, Iterable, Mapping, 
 from datetime import datetime, timedelta
 from typing import Any
 
-from postroom._internal.browsing import Participants
 from postroom._internal.clock import nearest_moment
-from postroom._internal.reserved_rows import worker_named_by
-from postroom._internal.type_spellings import TypeSpellings
+from postroom.abilities.browsing import Participants
+from postroom.abilities.reserved_rows import worker_named_by
+from postroom.abilities.type_spellings import TypeSpellings
 from postroom.lane import LANES
 from postroom.message import Entry, State
 from postroom.store import InboxStatus, Query, RelayStatus, Stats, consumer_of

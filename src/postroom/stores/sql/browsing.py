@@ -5,7 +5,7 @@ import re
 from collections.abc import Sequence
 from typing import Any
 
-from postroom._internal.browsing import DeadRows, Place
+from postroom.abilities.browsing import DeadRows, Place
 from postroom.message import Entry, State
 from postroom.store import Query
 from postroom.stores.rows import entry_of, text_of, unmarked_error

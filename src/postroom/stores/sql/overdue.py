@@ -6,7 +6,7 @@ from dataclasses import replace
 from functools import partial
 
 from postroom._internal.clock import from_micros
-from postroom._internal.store_extensions import ResumedLanes
+from postroom.abilities.store_extensions import ResumedLanes
 from postroom.lane import Lane, lane_of
 from postroom.message import State
 from postroom.store import Query

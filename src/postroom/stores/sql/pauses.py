@@ -2,7 +2,7 @@
 
 from collections.abc import Iterable
 
-from postroom._internal.reserved_rows import pause_of, pause_owner, pause_route
+from postroom.abilities.reserved_rows import pause_of, pause_owner, pause_route
 from postroom.lane import Pause
 from postroom.stores.sql.dialect import Transaction
 

@@ -6,7 +6,7 @@ from datetime import datetime, timedelta
 from typing import cast
 
 from postroom._internal.clock import span_micros, to_micros
-from postroom._internal.reserved_rows import retention_key
+from postroom.abilities.reserved_rows import retention_key
 from postroom.abilities.workers import HandOver
 from postroom.lane import Lane
 from postroom.message import SENSITIVE, Message

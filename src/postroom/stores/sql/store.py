@@ -8,15 +8,15 @@ from datetime import datetime, timedelta
 from functools import cached_property, partial
 from typing import Any, TypeVar, cast
 
-from postroom._internal.browsing import Checksum, DeadRows, Participants, Place
 from postroom._internal.clock import nearest_moment, span_micros, to_micros
-from postroom._internal.optional import Abilities
-from postroom._internal.reserved_rows import all_workers, bucket_key, is_consumer, retention_key
-from postroom._internal.store_extensions import IDLE_INTERVALS
+from postroom.abilities.browsing import Checksum, DeadRows, Participants, Place
 from postroom.abilities.debouncing import QueuedRow
 from postroom.abilities.erasing import KeyRow, Subject, Trace
 from postroom.abilities.finding_work import NewRow, WaitResult
+from postroom.abilities.optional import Abilities
 from postroom.abilities.reconciling import SentRow
+from postroom.abilities.reserved_rows import all_workers, bucket_key, is_consumer, retention_key
+from postroom.abilities.store_extensions import IDLE_INTERVALS
 from postroom.abilities.tasks import ScheduleRecord, hooks_of, skip_detail
 from postroom.abilities.workers import HandOver, Worker
 from postroom.connections.outages import disk_full

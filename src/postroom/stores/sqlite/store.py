@@ -13,7 +13,7 @@ from urllib.parse import quote
 
 from postroom._internal.clock import LONGEST_TIMEOUT, Clock, SystemClock, check_span, to_micros
 from postroom._internal.in_memory import CANNOT_OPEN, IN_MEMORY_PATH
-from postroom._internal.reserved_rows import all_workers
+from postroom.abilities.reserved_rows import all_workers
 from postroom.abilities.workers import Worker
 from postroom.diagnostics import Problem
 from postroom.errors import SettingsError

@@ -6,9 +6,9 @@ from datetime import datetime
 
 import pytest
 
-from postroom._internal.reserved_rows import prune_sentence
-from postroom._internal.store_extensions import Positioned, VersionAges
 from postroom.abilities.archiving import Archivable
+from postroom.abilities.reserved_rows import prune_sentence
+from postroom.abilities.store_extensions import Positioned, VersionAges
 from postroom.desk import Desk
 from postroom.message import State
 from postroom.store import Query, Retaining, inbox_route

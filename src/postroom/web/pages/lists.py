@@ -5,7 +5,7 @@ from collections.abc import Mapping
 
 from starlette.responses import Response
 
-from postroom._internal.store_extensions import POSITIONS_KEPT
+from postroom.abilities.store_extensions import POSITIONS_KEPT
 from postroom.errors import InvalidOperation, MessageNotFound, OperationError
 from postroom.message import State, made_at
 from postroom.operations import Search

@@ -10,7 +10,7 @@ from collections.abc import Iterable
 from contextlib import suppress
 from dataclasses import asdict, replace
 
-from postroom._internal.audit_reader import AuditReader
+from postroom.abilities.audit_reader import AuditReader
 from postroom.broker import Gap
 from postroom.store import AuditWriter, Store
 

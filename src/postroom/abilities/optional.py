@@ -5,11 +5,11 @@ from dataclasses import replace
 from datetime import datetime, timedelta
 from typing import Protocol, runtime_checkable
 
-from postroom._internal.browsing import Browsable, RangeSearchable
-from postroom._internal.store_extensions import Positioned, VersionAges
 from postroom.abilities.archiving import Archivable
+from postroom.abilities.browsing import Browsable, RangeSearchable
 from postroom.abilities.erasing import Erasable
 from postroom.abilities.reconciling import Reconcilable
+from postroom.abilities.store_extensions import Positioned, VersionAges
 from postroom.abilities.tasks import RunsTasks, ScheduleRecord
 from postroom.abilities.workers import RecordsWorkers, Worker, fingerprint
 from postroom.errors import InvalidOperation, SchemaMismatch, StoreError, StoreUnavailable

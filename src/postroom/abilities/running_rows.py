@@ -3,8 +3,8 @@
 from collections.abc import Iterable
 from dataclasses import replace
 
-from postroom._internal.optional import Abilities
-from postroom._internal.reserved_rows import AWAITS_PEER
+from postroom.abilities.optional import Abilities
+from postroom.abilities.reserved_rows import AWAITS_PEER
 from postroom.abilities.workers import running_in
 from postroom.errors import InvalidOperation, printable
 from postroom.message import Entry, State
