@@ -5,7 +5,7 @@ from dataclasses import replace
 import pytest
 
 from postroom import Message
-from postroom._internal.cloudevents import event_of
+from postroom._cloudevents import event_of
 from postroom.chain import caused_by, chained
 
 PARENT = "00-4bf92f3577b34da6a3ce929d0e0e4736-00f067aa0ba902b7-01"

@@ -9,7 +9,7 @@ from types import ModuleType
 
 RETIRED = {
     "browsing": "abilities.browsing",
-    "cloudevents": "_internal.cloudevents",
+    "cloudevents": "_cloudevents",
     "connections.dbapi": "connections.sqlite",
     "consumer.ack": "consumer.receiving.ack",
     "consumer.attempt": "consumer.attempts.attempt",
@@ -38,7 +38,7 @@ RETIRED = {
     "external": "abilities.external",
     "integrations.sqlalchemy.outbox": "sessions.outbox",
     "limits": "message",
-    "observers": "_internal.observers",
+    "observers": "_observers",
     "operations.checks": "operations",
     "operations.controlled_replay": "operations",
     "operations.dead_groups": "operations",

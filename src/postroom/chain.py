@@ -7,7 +7,7 @@ from contextvars import ContextVar
 from functools import wraps
 from typing import ParamSpec, TypeVar
 
-from postroom._internal.derived_ids import REPROCESS, DerivedIds, current_ids
+from postroom._derived_ids import REPROCESS, DerivedIds, current_ids
 from postroom.errors import printable
 from postroom.message import REPLAY, Message, is_sensitive
 

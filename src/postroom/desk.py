@@ -5,7 +5,7 @@ from dataclasses import replace
 from datetime import datetime, timedelta
 
 from postroom._internal.arguments import check_arguments
-from postroom._internal.observers import Observers
+from postroom._observers import Observers
 from postroom.abilities.optional import Abilities
 from postroom.abilities.running_rows import refusal, running_rows
 from postroom.abilities.store_extensions import IDLE_INTERVALS

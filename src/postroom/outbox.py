@@ -10,10 +10,7 @@ from datetime import datetime, timedelta
 from functools import lru_cache, partial
 from typing import TYPE_CHECKING, Any, NamedTuple, Protocol, Self, TypeVar, Unpack, cast
 
-from postroom._internal.arguments import check_arguments
-from postroom._internal.captures import captures
-from postroom._internal.combinations import warn_once
-from postroom._internal.derived_ids import (
+from postroom._derived_ids import (
     DerivedIds,
     RowCheck,
     current_ids,
@@ -21,6 +18,8 @@ from postroom._internal.derived_ids import (
     random_ids,
     warn_if_random,
 )
+from postroom._internal.arguments import check_arguments
+from postroom._internal.combinations import warn_once
 from postroom.abilities.external import Replicating, check_message, unsupported
 from postroom.broker import check_broker_fields
 from postroom.chain import chained, headers_size, type_of_cause
@@ -35,6 +34,7 @@ from postroom.connections import (
 )
 from postroom.connections.at_once import at_once
 from postroom.connections.await_check import must_await
+from postroom.connections.captures import captures
 from postroom.connections.clients import async_client, sync_client
 from postroom.connections.detect import unwrapped
 from postroom.connections.tenants import tenant_check
@@ -565,7 +565,7 @@ class _Encoder:
         if "sqlalchemy.orm" in sys.modules:
             # Now, because its listeners must see the commit before the first put.
             with suppress(ImportError):  # SQLAlchemy 1, which the application uses for other work
-                from postroom._internal.late_puts import note_write  # noqa: PLC0415
+                from postroom.connections.late_puts import note_write  # noqa: PLC0415
 
                 self.note_write = note_write
 

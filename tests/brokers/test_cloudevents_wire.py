@@ -4,7 +4,7 @@ from typing import Any
 
 import pytest
 
-from postroom._internal.cloudevents import event_of
+from postroom._cloudevents import event_of
 from postroom.brokers.kafka import mapping as kafka
 from postroom.brokers.nats import mapping as nats
 from postroom.brokers.rabbitmq import frames

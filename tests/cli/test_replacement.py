@@ -10,7 +10,7 @@ import psutil
 import pytest
 
 from postroom import Message, Postroom, Settings, events
-from postroom._internal.observers import Observers
+from postroom._observers import Observers
 from postroom.cli import worker_limits
 from postroom.cli.worker_limits import WorkerLimits
 from postroom.cli.worker_process import Parent

@@ -10,7 +10,7 @@ from uuid import UUID
 import pytest
 
 from postroom import Message, message
-from postroom._internal.derived_ids import DerivedIds
+from postroom._derived_ids import DerivedIds
 from postroom.codecs.encoding import encode_to
 from tests.support.protobuf import protobuf_class
 
@@ -22,7 +22,7 @@ import pydantic
 from google.protobuf import any_pb2, struct_pb2
 
 from postroom import Codec, Message, message
-from postroom._internal.derived_ids import DerivedIds
+from postroom._derived_ids import DerivedIds
 from postroom.codecs.encoding import encode_to
 
 Color = enum.Enum("Color", {name: name for name in "abcdefgh"})

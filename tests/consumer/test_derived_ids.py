@@ -8,7 +8,7 @@ import pytest
 from celery import Celery
 
 from postroom import Message, Postroom, SyncOutbox, events
-from postroom._internal.derived_ids import DerivedIds
+from postroom._derived_ids import DerivedIds
 from postroom.connections import run, sqlite3_transactions
 from postroom.consumer.handlers import Handlers
 from postroom.errors import PutRefused

@@ -11,7 +11,7 @@ from unittest.mock import AsyncMock
 import pytest
 
 from postroom import events
-from postroom._internal.observers import Observers
+from postroom._observers import Observers
 from postroom.consumer.attempts.active import ActiveTasks
 from postroom.consumer.receiving.ack import Acknowledger
 from postroom.consumer.receiving.delivery import StoreFirstWriter

@@ -7,7 +7,7 @@ import pytest
 from prometheus_client import CollectorRegistry
 
 from postroom import Message, events
-from postroom._internal.observers import Observers, Subscribers, naming
+from postroom._observers import Observers, Subscribers, naming
 from postroom.cli.counters import EventCounter
 from postroom.message import Entry, State
 from postroom.observe.health import Health

@@ -7,7 +7,7 @@ import pytest
 from prometheus_client import CollectorRegistry
 
 from postroom import Backoff, Postroom, RetryPolicy, Settings
-from postroom._internal.observers import Observers
+from postroom._observers import Observers
 from postroom.consumer.scheduler import Scheduler
 from postroom.observe.health import Health
 from postroom.observe.stalls import Stall

@@ -9,7 +9,7 @@ from datetime import datetime
 from hypothesis import assume, given
 from hypothesis import strategies as st
 
-from postroom._internal.cloudevents import OURS, Binding, event_of, understood
+from postroom._cloudevents import OURS, Binding, event_of, understood
 from postroom.codecs import ENVELOPE, flaw, received
 from postroom.message import Message, new_id
 

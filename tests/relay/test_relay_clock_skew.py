@@ -5,7 +5,7 @@ from datetime import timedelta
 import pytest
 
 from postroom._internal.clock import SystemClock
-from postroom._internal.observers import Observers
+from postroom._observers import Observers
 from postroom.errors import StoreError
 from postroom.relay import RelayOptions
 from postroom.relay.sweeper import Sweeper

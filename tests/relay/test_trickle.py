@@ -8,7 +8,7 @@ import pytest
 
 from postroom import Message, Route
 from postroom._internal.clock import SystemClock
-from postroom._internal.observers import Observers
+from postroom._observers import Observers
 from postroom.brokers.memory import MemoryBroker
 from postroom.errors import RefusedForNow
 from postroom.lane import LANES, lane_of

@@ -7,7 +7,7 @@ from contextlib import nullcontext
 from datetime import datetime, timedelta
 from unittest.mock import patch
 
-from postroom._internal.derived_ids import REPROCESS
+from postroom._derived_ids import REPROCESS
 from postroom.message import REPLAY, State, made_at
 from postroom.outcome import Dead
 from tests.sweep.checker import MISSED_AFTER

@@ -11,7 +11,7 @@ import pytest
 
 from postroom import Postroom, Query
 from postroom._internal.combinations import warn_once
-from postroom._internal.observers import Observers
+from postroom._observers import Observers
 from postroom.consumer.scheduler import Scheduler
 from postroom.errors import SettingsError, UnknownType
 from postroom.operations import Operations, Search, Selection

@@ -8,7 +8,7 @@ import pytest
 import sqlalchemy as sa
 
 from postroom import Postroom
-from postroom._internal.derived_ids import follow_up_id
+from postroom._derived_ids import follow_up_id
 from postroom.operations import Operations
 from tests.cli.conftest import postgresql  # noqa: F401
 from tests.tasks.conftest import engine_url

@@ -10,7 +10,7 @@ import pytest
 from rich.console import Console as Terminal
 
 from postroom import Postroom, Query, Settings
-from postroom._internal.observers import Observers
+from postroom._observers import Observers
 from postroom.cli.outbox_runs import consume_outbox
 from postroom.cli.run_until import RunUntil
 from postroom.cli.views.status import status_document, tables

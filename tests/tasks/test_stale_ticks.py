@@ -10,7 +10,7 @@ import httpx
 import pytest
 
 from postroom import Postroom, Query, RetryPolicy, Settings, State
-from postroom._internal.observers import Observers
+from postroom._observers import Observers
 from postroom.cli.views.status import status_document
 from postroom.consumer.scheduler import Scheduler
 from postroom.errors import InvalidOperation, StoreError

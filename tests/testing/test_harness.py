@@ -11,7 +11,7 @@ from sqlalchemy.ext.asyncio import async_scoped_session, async_sessionmaker
 from sqlalchemy.orm import Session, scoped_session, sessionmaker
 
 from postroom import Postroom, Route, Settings
-from postroom._internal.captures import captures
+from postroom.connections.captures import captures
 from postroom.errors import SettingsError
 from postroom.integrations.asgi import Lifespan
 from postroom.stores.memory import MemoryStore

@@ -9,11 +9,11 @@ from unittest.mock import AsyncMock
 import pytest
 
 from postroom import Message, Postroom, Settings
-from postroom._internal.payloads import Payload
 from postroom.codecs import encode
 from postroom.connections import run
 from postroom.errors import BrokerUnavailable, StoreUnavailable
 from postroom.operations import Selection
+from postroom.operations.payloads import Payload
 from postroom.operations.status import history, reader
 from postroom.outcome import Dead, Retry
 from postroom.store import Failure, Kept

@@ -1,1 +1,1 @@
-"""Modules that several layers share, and that are not part of the public interface."""
+"""General helpers, below all other layers: they know no message, store or broker."""

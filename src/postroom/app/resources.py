@@ -10,7 +10,7 @@ from functools import cached_property, partial
 from itertools import count
 from typing import TYPE_CHECKING, Self
 
-from postroom._internal.observers import Observers, Subscribers, naming
+from postroom._observers import Observers, Subscribers, naming
 from postroom.abilities.external import unsupported
 from postroom.broker import Broker
 from postroom.connections.sqlstates import is_transient

@@ -8,7 +8,7 @@ from dataclasses import replace
 from datetime import datetime, timedelta
 
 from postroom._internal.clock import span
-from postroom._internal.observers import Observers
+from postroom._observers import Observers
 from postroom.broker import Broker
 from postroom.checks.broker import broker_retention, compacted
 from postroom.checks.finding import Finding, from_driver

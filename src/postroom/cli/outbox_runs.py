@@ -6,7 +6,7 @@ from dataclasses import replace
 from functools import partial
 
 from postroom import events
-from postroom._internal.observers import Observers
+from postroom._observers import Observers
 from postroom.app import Postroom
 from postroom.cli.counters import EventCounter
 from postroom.cli.exit_codes import CommandFailed, Exit

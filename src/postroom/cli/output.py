@@ -18,11 +18,11 @@ from rich.table import Table
 from rich.text import Text
 
 from postroom._internal.clock import span
-from postroom._internal.payloads import MAX_INDENTED, Payload
 from postroom._internal.redact import redacted
 from postroom.abilities.external import error_of
 from postroom.message import Entry, Message
 from postroom.operations.notices import with_outbox_option
+from postroom.operations.payloads import MAX_INDENTED, Payload
 
 _UNLIMITED_WIDTH = 100_000
 """The width when the output is not a terminal, so that piped lines are not wrapped."""

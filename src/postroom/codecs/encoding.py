@@ -9,8 +9,8 @@ from types import MappingProxyType
 from typing import Any, TypedDict, Unpack
 from uuid import UUID
 
+from postroom._derived_ids import BatchIds, DerivedIds
 from postroom._internal.combinations import warn_once
-from postroom._internal.derived_ids import BatchIds, DerivedIds
 from postroom._internal.durations import Duration
 from postroom._internal.fast_init import draft_of
 from postroom.chain import without_reserved_labels

@@ -10,7 +10,7 @@ from uuid import uuid4
 
 import msgspec
 
-from postroom._internal.cloudevents import SPECVERSION, understood
+from postroom._cloudevents import SPECVERSION, understood
 from postroom.codecs.errors import JSON_ERRORS
 from postroom.codecs.foreign import (
     CHARSET,

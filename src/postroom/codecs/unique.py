@@ -6,8 +6,8 @@ from dataclasses import dataclass, replace
 from datetime import UTC, datetime, timedelta
 from uuid import UUID
 
+from postroom._derived_ids import is_derived
 from postroom._internal.clock import check_span
-from postroom._internal.derived_ids import is_derived
 from postroom._internal.durations import Duration, to_timedelta
 from postroom.codecs.encoding import PutOptions
 from postroom.errors import InvalidMessage

@@ -3,7 +3,7 @@
 from collections.abc import Iterator
 from typing import Any
 
-from postroom._internal.derived_ids import connections_in_use
+from postroom._derived_ids import connections_in_use
 from postroom.connections.await_check import current_check, is_sqlalchemy
 
 

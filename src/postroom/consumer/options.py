@@ -6,10 +6,10 @@ from dataclasses import dataclass, field, replace
 from datetime import timedelta
 from typing import TYPE_CHECKING, Any, Literal, Self, TypedDict, TypeVar, Unpack, overload
 
+from postroom._derived_ids import DerivedIds
 from postroom._internal.arguments import check_fields
 from postroom._internal.clock import Clock, SystemClock, check_span
 from postroom._internal.combinations import warn_once
-from postroom._internal.derived_ids import DerivedIds
 from postroom._internal.durations import Duration, convert_durations
 from postroom._internal.patterns import is_pattern, matches_pattern
 from postroom.broker import Source, SourceReader, TopicsIntroduced

@@ -4,8 +4,8 @@ import asyncio
 from collections.abc import AsyncIterator, Iterable
 from contextlib import asynccontextmanager
 
-from postroom._internal.observers import Observers
 from postroom._internal.tasks import task_group
+from postroom._observers import Observers
 from postroom.consumer.failures import warning
 from postroom.consumer.options import ConsumerOptions
 from postroom.errors import StoreError, StoreUnavailable

@@ -12,8 +12,8 @@ from dataclasses import replace
 from datetime import datetime, timedelta
 from typing import Protocol, cast
 
-from postroom._internal.observers import Observers
 from postroom._internal.tasks import wait_at_most
+from postroom._observers import Observers
 from postroom.abilities.optional import Abilities
 from postroom.abilities.tasks import RunsTasks, ScheduleRecord
 from postroom.abilities.workers import Worker

@@ -5,7 +5,7 @@ from collections.abc import Awaitable, Callable
 from contextlib import AbstractContextManager, nullcontext
 from typing import Any, Protocol
 
-from postroom._internal.derived_ids import DerivedIds, connections_in_use
+from postroom._derived_ids import DerivedIds, connections_in_use
 from postroom.chain import caused_by
 from postroom.connections import AsyncConnection, SyncConnection
 from postroom.connections.await_check import AwaitCheck, running_task_or_thread

@@ -12,9 +12,9 @@ from threading import Lock
 from typing import Literal, TextIO
 
 from postroom import events
-from postroom._internal.observers import has_sensitive_message
 from postroom._internal.redact import redacted
 from postroom._internal.skips import TypeLabels
+from postroom._observers import has_sensitive_message
 from postroom.chain import trace_of
 from postroom.connections.redaction import redact_error
 from postroom.lane import Lane

@@ -4,7 +4,6 @@ from collections.abc import Iterable
 from dataclasses import replace
 from typing import Any
 
-from postroom._internal.payloads import Payload
 from postroom._internal.redact import redacted
 from postroom.codecs.blocking import in_thread
 from postroom.codecs.custom import decode_payload
@@ -13,6 +12,7 @@ from postroom.codecs.serializers import codec_of, to_readable_json
 from postroom.consumer import Consumer
 from postroom.errors import CodecUnavailable, printable
 from postroom.message import Codec, Message, declared_types, message_type
+from postroom.operations.payloads import Payload
 
 _TIMEOUT_SECONDS = 10.0
 

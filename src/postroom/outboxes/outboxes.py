@@ -19,8 +19,8 @@ from weakref import WeakValueDictionary
 
 from postroom import events
 from postroom._internal.arguments import check_arguments
-from postroom._internal.observers import Observers, Subscribers
 from postroom._internal.tasks import task_group
+from postroom._observers import Observers, Subscribers
 from postroom.app import Postroom, applications, in_background, require_unique_names
 from postroom.app.runner import run_until_signal
 from postroom.app.wiring import runner_of

@@ -9,7 +9,7 @@ from typing import cast
 
 from postroom import events
 from postroom._internal.clock import Clock
-from postroom._internal.observers import Observers
+from postroom._observers import Observers
 from postroom.errors import BrokerUnavailable, OutcomeUnknown
 from postroom.lane import Lane
 from postroom.message import Entry

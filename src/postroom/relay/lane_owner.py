@@ -10,8 +10,8 @@ from typing import TypeVar
 
 from postroom import events
 from postroom._internal.clock import Clock, SystemClock
-from postroom._internal.observers import Observers
 from postroom._internal.tasks import cancel_until_done, task_group, timeout_after
+from postroom._observers import Observers
 from postroom.errors import PostroomError, StoreError, printable
 from postroom.events import Observer
 from postroom.relay.intervals import Intervals

@@ -6,8 +6,8 @@ from collections.abc import Callable, Iterable, Mapping, Sequence
 from datetime import timedelta
 
 from postroom._internal.clock import Clock
-from postroom._internal.observers import Observers
 from postroom._internal.tasks import wait_at_most
+from postroom._observers import Observers
 from postroom.events import LanesGiven, LanesLost, LanesTaken, Renewed
 from postroom.lane import Lane, LeasedLanes, Pause
 from postroom.relay.intervals import Intervals

@@ -6,8 +6,8 @@ from datetime import timedelta
 from typing import TypeVar
 
 from postroom._internal.clock import Clock
-from postroom._internal.observers import Observers
 from postroom._internal.tasks import wait_at_most
+from postroom._observers import Observers
 from postroom.errors import StoreError, StoreUnavailable
 from postroom.events import StoreBack, StoreLost
 from postroom.retry import Backoff

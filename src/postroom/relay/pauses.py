@@ -2,7 +2,7 @@
 
 from collections.abc import Iterable
 
-from postroom._internal.observers import Observers
+from postroom._observers import Observers
 from postroom.events import OperatorPaused, OperatorResumed
 from postroom.lane import Pause
 

@@ -11,10 +11,10 @@ from datetime import timedelta
 from functools import partial
 from typing import Protocol, runtime_checkable
 
+from postroom._cloudevents import event_of
 from postroom._internal.clock import Clock
-from postroom._internal.cloudevents import event_of
-from postroom._internal.observers import Observers
 from postroom._internal.tasks import timeout_after
+from postroom._observers import Observers
 from postroom.broker import (
     BrokerFeatures,
     DestinationWriter,

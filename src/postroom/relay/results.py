@@ -4,9 +4,9 @@ from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
 
 from postroom import events
-from postroom._internal.observers import Observers
 from postroom._internal.redact import without_credentials
 from postroom._internal.store_clock import StoreClock
+from postroom._observers import Observers
 from postroom.errors import (
     BrokerError,
     NotAttempted,

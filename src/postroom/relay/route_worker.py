@@ -11,8 +11,8 @@ from typing import assert_never
 
 from postroom import events
 from postroom._internal.clock import Clock
-from postroom._internal.observers import Observers
 from postroom._internal.tasks import timeout_at, to_its_end
+from postroom._observers import Observers
 from postroom.lane import Lane
 from postroom.message import SENSITIVE, Entry
 from postroom.outcome import Dead, Outcome, Retry, Settled

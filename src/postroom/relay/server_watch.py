@@ -6,7 +6,7 @@ from datetime import timedelta
 from functools import partial
 from inspect import getattr_static
 
-from postroom._internal.observers import Observers
+from postroom._observers import Observers
 from postroom.abilities.failover import (
     REPAIR,
     FollowsFailovers,

@@ -6,8 +6,8 @@ from datetime import datetime, timedelta
 
 from postroom import events
 from postroom._internal.clock import Clock
-from postroom._internal.observers import Observers
 from postroom._internal.store_clock import REFRESH_SECONDS, StoreClock
+from postroom._observers import Observers
 from postroom.abilities.store_extensions import ResumedLanes
 from postroom.errors import StoreError
 from postroom.lane import Lane

@@ -11,10 +11,10 @@ from sqlalchemy import Connection, event
 from sqlalchemy.ext.asyncio import AsyncSession, async_scoped_session
 from sqlalchemy.orm import Session, SessionTransaction
 
-from postroom._internal.late_puts import logs_late_puts
 from postroom.codecs import PutOptions
 from postroom.codecs.encoding import may_block
 from postroom.connections import require_transaction
+from postroom.connections.late_puts import logs_late_puts
 from postroom.connections.sqlalchemy_sessions import (
     check_bound_commits,
     check_unless_guarded,

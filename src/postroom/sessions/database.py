@@ -22,9 +22,8 @@ from sqlalchemy.ext.asyncio import (
 from sqlalchemy.orm import Session, scoped_session, sessionmaker
 from sqlalchemy.util import greenlet_spawn
 
-from postroom._internal.in_memory import CANNOT_OPEN, IN_MEMORY
-from postroom._internal.late_puts import watch_commits
 from postroom.connections.call_scope import CallSessions
+from postroom.connections.late_puts import watch_commits
 from postroom.connections.sqlalchemy import begin_immediately, replace_pool
 from postroom.errors import SettingsError
 from postroom.process.forks import after_fork, notice_fork
@@ -35,6 +34,7 @@ from postroom.sessions.handler_scope import (
 )
 from postroom.sessions.uncommitted import given_engines
 from postroom.store import Store
+from postroom.stores.sqlite_paths import CANNOT_OPEN, IN_MEMORY
 
 _STORE_OPTIONS = (
     "schema",

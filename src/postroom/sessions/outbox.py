@@ -10,13 +10,13 @@ from sqlalchemy.exc import UnboundExecutionError
 from sqlalchemy.ext.asyncio import AsyncSession, async_scoped_session
 from sqlalchemy.orm import Session, SessionTransaction, scoped_session
 
-from postroom._internal.derived_ids import require_single_cause
-from postroom._internal.late_puts import note_put
+from postroom._derived_ids import require_single_cause
 from postroom.codecs import PutOptions
 from postroom.codecs.encoding import may_block
 from postroom.codecs.unique import Unique, options_of
 from postroom.connections import require_transaction
 from postroom.connections.await_check import must_await
+from postroom.connections.late_puts import note_put
 from postroom.connections.sqlalchemy import autoflush
 from postroom.connections.sqlalchemy_sessions import (
     UNBOUND,

@@ -9,8 +9,8 @@ from urllib.parse import quote, urlencode
 
 from sqlalchemy import Engine
 
-from postroom._internal.in_memory import IN_MEMORY, path_of_uri
 from postroom.errors import SettingsError
+from postroom.stores.sqlite_paths import IN_MEMORY, path_of_uri
 
 CLIENT_ARGUMENTS = {
     *("autocommit", "context", "connection_factory", "cursor_factory", "row_factory", "conv"),

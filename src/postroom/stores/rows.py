@@ -8,8 +8,8 @@ from datetime import datetime
 from hashlib import sha256
 from typing import Any, cast
 
+from postroom._derived_ids import REPROCESS
 from postroom._internal.clock import from_micros, nearest_moment, to_micros
-from postroom._internal.derived_ids import REPROCESS
 from postroom._internal.fast_init import draft_of
 from postroom.abilities.debouncing import QueuedRow
 from postroom.abilities.external import MARK

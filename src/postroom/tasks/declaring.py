@@ -6,8 +6,8 @@ from dataclasses import dataclass
 from functools import partial
 from typing import Any, ParamSpec, Protocol, TypeVar, Unpack, overload
 
-from postroom._internal.captures import captures
 from postroom._internal.durations import Duration
+from postroom.connections.captures import captures
 from postroom.consumer import Consumer
 from postroom.consumer.contexts import store_of_context
 from postroom.errors import PutRefused, SettingsError

@@ -18,12 +18,12 @@ from datetime import UTC, datetime, timedelta
 from typing import TYPE_CHECKING, Any, Self, TypeVar
 from unittest.mock import patch
 
-from postroom._internal.captures import LatePut, captures
 from postroom.app import Postroom
 from postroom.app.runner import IdleRunner
 from postroom.app.wiring import installed, resources_of
 from postroom.brokers.memory import MemoryBroker
 from postroom.codecs.unique import debounce_name
+from postroom.connections.captures import LatePut, captures
 from postroom.consumer import Consumer, ParkGaps, Result
 from postroom.consumer.options import ConsumerOptions
 from postroom.drivers import store_of

@@ -11,10 +11,10 @@ from starlette.requests import Request
 from starlette.responses import RedirectResponse, Response
 
 from postroom._internal.redact import redacted
-from postroom._internal.times import parse_time
 from postroom.errors import InvalidOperation
 from postroom.operations import Operations, Selection
 from postroom.operations.selection import UNSTORABLE, in_route
+from postroom.operations.times import parse_time
 from postroom.web.access import User
 from postroom.web.errors import PageError
 from postroom.web.rendering import HEADERS, html

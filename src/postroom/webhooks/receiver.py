@@ -8,10 +8,10 @@ from functools import cached_property, partial
 from typing import Any, Unpack
 from uuid import uuid4
 
-from postroom._internal.captures import captures
-from postroom._internal.host import Host, bound_consumer
+from postroom.app.host import Host, bound_consumer
 from postroom.connections import persistently, persistently_async
 from postroom.connections.at_once import Awaited, at_once
+from postroom.connections.captures import captures
 from postroom.connections.detect import SUPPRESSED, raises_commit_errors
 from postroom.connections.outages import caused_by_setup
 from postroom.connections.transaction import JoinedTransaction, join, join_async

@@ -17,12 +17,12 @@ from importlib.util import find_spec
 from typing import Any, Unpack
 from weakref import WeakValueDictionary
 
+from postroom._derived_ids import follow_up_id, requested_ids
 from postroom._internal.cache import BoundedCache
 from postroom._internal.combinations import warn_once
-from postroom._internal.derived_ids import follow_up_id, requested_ids
 from postroom._internal.endpoint import Endpoint
-from postroom._internal.host import Host, require_sync_put
 from postroom._internal.patterns import matches_glob
+from postroom.app.host import Host, require_sync_put
 from postroom.codecs import encode
 from postroom.codecs.stable_content import with_sorted_sets
 from postroom.consumer import AsyncCallContext

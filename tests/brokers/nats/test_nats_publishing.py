@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 from nats.js.errors import NotFoundError
 
-from postroom._internal.cloudevents import event_of
+from postroom._cloudevents import event_of
 from postroom.brokers.nats import NatsBroker
 from postroom.brokers.nats.transport import RawMessage
 from postroom.errors import (

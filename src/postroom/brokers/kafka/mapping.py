@@ -7,8 +7,8 @@ from functools import lru_cache
 from typing import Any, NamedTuple
 from zlib import crc32
 
+from postroom._cloudevents import OURS, SPECVERSION, Binding
 from postroom._internal.clock import nearest_moment, to_micros
-from postroom._internal.cloudevents import OURS, SPECVERSION, Binding
 from postroom.broker_fields import BrokerFields, Value
 from postroom.brokers.mapping import decode_text, invalid_unicode, is_binary
 from postroom.codecs import received

@@ -8,7 +8,7 @@ import re
 from functools import lru_cache
 from urllib.parse import quote, unquote_to_bytes
 
-from postroom._internal.cloudevents import Binding
+from postroom._cloudevents import Binding
 from postroom.brokers.mapping import decode_text
 from postroom.errors import RefusedForGood
 

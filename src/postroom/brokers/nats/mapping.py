@@ -7,8 +7,8 @@ from functools import lru_cache
 from hashlib import sha256
 from typing import NamedTuple
 
+from postroom._cloudevents import OURS, SPECVERSION
 from postroom._internal.clock import to_micros
-from postroom._internal.cloudevents import OURS, SPECVERSION
 from postroom.brokers.mapping import (
     INT64,
     decode_text,

@@ -8,8 +8,8 @@ from functools import lru_cache, partial
 from hashlib import sha256
 from zlib import crc32
 
+from postroom._cloudevents import OURS, Binding
 from postroom._internal.clock import nearest_moment, to_micros
-from postroom._internal.cloudevents import OURS, Binding
 from postroom.broker_fields import BrokerFields, Value
 from postroom.brokers.mapping import decode_text, invalid_unicode, parse_int64
 from postroom.brokers.rabbitmq import frames

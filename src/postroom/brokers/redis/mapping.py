@@ -7,8 +7,8 @@ from functools import lru_cache
 from hashlib import sha256
 from itertools import takewhile
 
+from postroom._cloudevents import SPECVERSION, Binding
 from postroom._internal.clock import nearest_moment, to_micros
-from postroom._internal.cloudevents import SPECVERSION, Binding
 from postroom.broker import Source
 from postroom.brokers.mapping import decode_text, invalid_unicode, is_binary, set_received_fields
 from postroom.brokers.redis.protocol import bulk

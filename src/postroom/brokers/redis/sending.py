@@ -2,8 +2,8 @@
 
 import msgspec
 
+from postroom._cloudevents import OURS
 from postroom._internal.clock import to_micros
-from postroom._internal.cloudevents import OURS
 from postroom.brokers.mapping import INT64, invalid_unicode
 from postroom.brokers.redis import mapping
 from postroom.brokers.redis.protocol import bulk

@@ -10,8 +10,8 @@ from typing import Any
 from azure.servicebus import ServiceBusMessage, ServiceBusReceivedMessage
 from azure.servicebus.amqp import AmqpAnnotatedMessage, AmqpMessageBodyType, AmqpMessageProperties
 
+from postroom._cloudevents import OURS, Binding
 from postroom._internal.clock import to_micros
-from postroom._internal.cloudevents import OURS, Binding
 from postroom.broker_fields import Value
 from postroom.brokers.mapping import (
     INT64,

@@ -13,8 +13,8 @@ from typing import Any, Literal
 
 import msgspec
 
+from postroom._cloudevents import Binding
 from postroom._internal.clock import nearest_moment, to_micros
-from postroom._internal.cloudevents import Binding
 from postroom.broker import ALL_TOPICS
 from postroom.broker_fields import BrokerFields
 from postroom.brokers.mapping import (

@@ -12,7 +12,7 @@ from functools import partial
 from typing import NamedTuple
 
 from postroom import events
-from postroom._internal.derived_ids import refusing_puts_without_cause
+from postroom._derived_ids import refusing_puts_without_cause
 from postroom.chain import in_sensitive_batch
 from postroom.connections import persistently_async
 from postroom.connections.commit_guard import CommitGuard, commits_blocked

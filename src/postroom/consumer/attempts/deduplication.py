@@ -12,8 +12,8 @@ from functools import partial
 from typing import NamedTuple, overload
 
 from postroom._internal.cache import BoundedCache
-from postroom._internal.observers import Observers
 from postroom._internal.tasks import timeout_after, to_its_end
+from postroom._observers import Observers
 from postroom.connections.commit_guard import ENDED, CommitGuard, check_and_guard, mark_and_guard
 from postroom.connections.transaction import JoinedTransaction
 from postroom.consumer.attempts.stopped_messages import StoppedMessages

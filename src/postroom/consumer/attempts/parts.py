@@ -5,7 +5,7 @@ import os
 import socket
 from secrets import token_hex
 
-from postroom._internal.observers import Observers
+from postroom._observers import Observers
 from postroom.consumer.attempts.active import ActiveTasks
 from postroom.consumer.attempts.cancellations import Cancellations
 from postroom.consumer.attempts.crash_loops import CrashLoopGuard

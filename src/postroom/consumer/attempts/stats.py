@@ -9,7 +9,7 @@ from datetime import datetime, timedelta
 from typing import Literal, NamedTuple
 from uuid import UUID
 
-from postroom._internal.observers import Observers
+from postroom._observers import Observers
 from postroom.abilities.workers import FinishedAttempt, HandlerStats, Worker, fingerprint
 from postroom.consumer.attempts.request import Attempt
 from postroom.consumer.attempts.skips import Skips

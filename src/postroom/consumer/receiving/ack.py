@@ -5,7 +5,7 @@ from collections.abc import Awaitable, Iterator, Sequence
 from contextlib import contextmanager
 
 from postroom import events
-from postroom._internal.observers import Observers
+from postroom._observers import Observers
 from postroom.broker import Delivery
 from postroom.errors import BrokerUnavailable, DeliveryLost, PostroomError
 from postroom.message import Message

@@ -7,8 +7,8 @@ from functools import partial
 from itertools import combinations
 
 from postroom._internal.cache import BoundedCache
-from postroom._internal.observers import Observers
 from postroom._internal.patterns import is_misspelled_pattern, is_pattern, matches_pattern
+from postroom._observers import Observers
 from postroom.broker import SourceReader, Subscriber
 from postroom.consumer.failures import warning
 from postroom.consumer.options import ConsumerOptions

@@ -3,7 +3,7 @@
 import asyncio
 from itertools import count
 
-from postroom._internal.observers import Observers
+from postroom._observers import Observers
 from postroom.abilities.gap_log import RECORDED, write_gap
 from postroom.broker import Gap
 from postroom.consumer.failures import warning

@@ -10,8 +10,8 @@ from dataclasses import replace
 from typing import cast
 
 from postroom import events
-from postroom._internal.observers import Observers
 from postroom._internal.tasks import task_group, wait_at_most
+from postroom._observers import Observers
 from postroom.abilities.store_extensions import LOAD_AWARE_DRIVERS
 from postroom.consumer.attempts.shared import SharedParts
 from postroom.consumer.options import ConsumerOptions

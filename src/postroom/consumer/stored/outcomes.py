@@ -4,8 +4,8 @@ from collections.abc import Sequence
 from dataclasses import replace
 
 from postroom import events
+from postroom._derived_ids import REPROCESS
 from postroom._internal.cache import BoundedCache
-from postroom._internal.derived_ids import REPROCESS
 from postroom.consumer.attempts.admission import Admission
 from postroom.consumer.attempts.request import Attempt
 from postroom.consumer.attempts.shared import SharedParts

@@ -19,7 +19,7 @@ from datetime import timedelta
 from functools import partial
 
 from postroom import events
-from postroom._internal.observers import Observers
+from postroom._observers import Observers
 from postroom.abilities.failover import CommitsLostError, OtherServerError
 from postroom.abilities.reserved_rows import LEASE_LOST, met_other_attempt
 from postroom.abilities.store_extensions import LOAD_AWARE_DRIVERS, Load

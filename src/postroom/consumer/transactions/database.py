@@ -11,9 +11,9 @@ from datetime import UTC, datetime, timedelta
 from typing import TypeVar, cast
 
 from postroom import events
-from postroom._internal.derived_ids import RowCheck
-from postroom._internal.observers import Observers
+from postroom._derived_ids import RowCheck
 from postroom._internal.tasks import timeout_after
+from postroom._observers import Observers
 from postroom.abilities.failover import OtherServerError
 from postroom.abilities.reserved_rows import probe_id
 from postroom.connections import outage, persistently_async

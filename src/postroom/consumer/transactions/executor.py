@@ -25,9 +25,9 @@ from dataclasses import dataclass, replace
 from functools import partial
 from typing import Any, TypeVar, cast
 
-from postroom._internal.derived_ids import connections_in_use, without_cause
-from postroom._internal.observers import Observers
+from postroom._derived_ids import connections_in_use, without_cause
 from postroom._internal.tasks import timeout_after
+from postroom._observers import Observers
 from postroom.codecs.unique import options_of
 from postroom.connections.at_once import Awaited
 from postroom.connections.await_check import HookAwaitCheck, is_sqlalchemy, running_task_or_thread

@@ -12,7 +12,7 @@ from typing import Any, TypeVar
 
 from postroom import events
 from postroom._internal.cache import BoundedCache
-from postroom._internal.observers import Observers
+from postroom._observers import Observers
 from postroom.abilities.reserved_rows import LOCK_ADVICE, LOCKED
 from postroom.consumer.options import ConsumerOptions
 from postroom.consumer.transactions.executor import Interruptible, Transaction

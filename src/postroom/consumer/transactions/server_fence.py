@@ -10,7 +10,7 @@ import time
 from collections.abc import Awaitable, Callable
 
 from postroom._internal.cache import BoundedCache
-from postroom._internal.observers import Observers
+from postroom._observers import Observers
 from postroom.abilities.failover import (
     PAUSE_ACTOR,
     PAUSE_REASON,

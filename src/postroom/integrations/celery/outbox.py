@@ -11,11 +11,11 @@ from kombu import serialization
 from kombu.exceptions import ContentDisallowed, KombuError
 from kombu.utils import json
 
+from postroom._derived_ids import requested_ids
 from postroom._internal.clock import check_span
 from postroom._internal.combinations import warn_once
-from postroom._internal.derived_ids import requested_ids
 from postroom._internal.durations import Duration, to_timedelta
-from postroom._internal.host import Host, bound_consumer, require_sync_put
+from postroom.app.host import Host, bound_consumer, require_sync_put
 from postroom.connections import SqlalchemySession, SyncConnection
 from postroom.consumer import AsyncCallContext
 from postroom.consumer.options import ConsumerArguments

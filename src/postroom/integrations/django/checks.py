@@ -8,7 +8,6 @@ from pkgutil import resolve_name
 from django.core.checks import CheckMessage, Error, Warning  # noqa: A004
 from django.db import connections
 
-from postroom._internal.in_memory import IN_MEMORY
 from postroom.app import Postroom
 from postroom.checks.broker import uses_default_broker
 from postroom.errors import SettingsError
@@ -21,6 +20,7 @@ from postroom.integrations.django.store_url import UnsupportedEngine
 from postroom.integrations.django.task_consumers import backend_consumers, celery_consumers
 from postroom.integrations.django.task_modules import import_task_modules
 from postroom.settings import Settings
+from postroom.stores.sqlite_paths import IN_MEMORY
 
 
 def check_settings(**_: object) -> list[CheckMessage]:

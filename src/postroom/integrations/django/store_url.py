@@ -10,10 +10,10 @@ from urllib.parse import quote, urlencode
 from django.db import connections
 from django.db.backends.base.base import BaseDatabaseWrapper
 
-from postroom._internal.in_memory import IN_MEMORY, path_of_uri
 from postroom.errors import SettingsError
 from postroom.integrations.django.mysql_url import mysql_url
 from postroom.stores.passwords import LoginSource, UrlWithLogin
+from postroom.stores.sqlite_paths import IN_MEMORY, path_of_uri
 
 _CLIENT_OPTIONS = frozenset(
     {

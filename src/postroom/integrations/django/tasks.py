@@ -21,7 +21,7 @@ from django.core.checks import CheckMessage, Error
 from django.db import DEFAULT_DB_ALIAS, connections, transaction
 from django.utils import timezone
 
-from postroom._internal.derived_ids import follow_up_id
+from postroom._derived_ids import follow_up_id
 from postroom.connections.django import savepoint
 from postroom.consumer.failures import (
     CancelledByRequest,

@@ -8,8 +8,8 @@ from collections.abc import AsyncIterator, Mapping, Sequence
 from dataclasses import dataclass, replace
 from typing import cast
 
+from postroom._cloudevents import event_of
 from postroom._internal.clock import to_micros
-from postroom._internal.cloudevents import event_of
 from postroom.abilities.reconciling import Reconcilable
 from postroom.chain import OUTBOX
 from postroom.consumer import Consumer

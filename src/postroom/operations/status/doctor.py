@@ -6,7 +6,6 @@ from dataclasses import dataclass
 from datetime import datetime
 from typing import Self
 
-from postroom._internal.in_memory import CANNOT_OPEN
 from postroom._internal.redact import redacted
 from postroom._internal.store_clock import StoreClock
 from postroom.broker import Broker, Keeper, TopicsIntroduced
@@ -38,6 +37,7 @@ from postroom.operations.status.reader import StatusReader
 from postroom.route import DEFAULT_BROKER
 from postroom.settings import PREFIX
 from postroom.store import Query
+from postroom.stores.sqlite_paths import CANNOT_OPEN
 
 _SAMPLED = 1000
 """How many outbox rows are read for their topics."""

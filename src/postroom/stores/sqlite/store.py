@@ -12,7 +12,6 @@ from typing import TypeVar
 from urllib.parse import quote
 
 from postroom._internal.clock import LONGEST_TIMEOUT, Clock, SystemClock, check_span, to_micros
-from postroom._internal.in_memory import CANNOT_OPEN, IN_MEMORY_PATH
 from postroom.abilities.reserved_rows import all_workers
 from postroom.abilities.workers import Worker
 from postroom.diagnostics import Problem
@@ -36,6 +35,7 @@ from postroom.stores.sqlite.file import File
 from postroom.stores.sqlite.session import Session
 from postroom.stores.sqlite.setup import keep_wal, require_library, use_wal
 from postroom.stores.sqlite.worker_files import WorkerFiles
+from postroom.stores.sqlite_paths import CANNOT_OPEN, IN_MEMORY_PATH
 
 T = TypeVar("T")
 

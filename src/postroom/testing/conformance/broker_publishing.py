@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from postroom._internal.cloudevents import event_of
+from postroom._cloudevents import event_of
 from postroom.broker import Broker
 from postroom.errors import BrokerUnavailable, NotAttempted, RefusedForGood, RefusedForNow
 from postroom.message import Message

@@ -6,7 +6,6 @@ from dataclasses import dataclass, field
 
 from starlette.responses import Response
 
-from postroom._internal.payloads import HIDDEN
 from postroom._internal.sensitive_errors import hide_text
 from postroom.broker import Keeper
 from postroom.connections.redaction import redact_error
@@ -15,6 +14,7 @@ from postroom.message import Entry, Message, State, is_sensitive
 from postroom.operations import Search, Timeline
 from postroom.operations.decoded import PayloadDecoder
 from postroom.operations.passive import can_browse
+from postroom.operations.payloads import HIDDEN
 from postroom.web.access import User, call_hook
 from postroom.web.context import Context
 from postroom.web.errors import page_error

@@ -10,8 +10,8 @@ from secrets import token_hex
 from starlette.responses import Response
 
 from postroom._internal.store_clock import store_now
-from postroom._internal.times import parse_time
 from postroom.operations import Change, ChangeResult, Reconciliation, Selection
+from postroom.operations.times import parse_time
 from postroom.web.context import PAGE_SIZE, Context
 from postroom.web.errors import PageError, page_error
 

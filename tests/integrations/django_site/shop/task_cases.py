@@ -17,7 +17,7 @@ from django.test import TestCase, TransactionTestCase, override_settings, tag
 from django.utils import timezone
 
 from postroom import Backoff, Message, RetryPolicy
-from postroom._internal.derived_ids import DerivedIds
+from postroom._derived_ids import DerivedIds
 from postroom.chain import caused_by
 from postroom.connections.await_check import AwaitCheck
 from postroom.connections.django_scope import call_sessions

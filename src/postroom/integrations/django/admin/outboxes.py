@@ -4,7 +4,6 @@ import asyncio
 from collections.abc import Awaitable, Callable, Sequence
 from typing import TypeVar
 
-from postroom._internal.in_memory import IN_MEMORY
 from postroom.app import Postroom
 from postroom.errors import SettingsError
 from postroom.integrations.django.conf import databases, load_settings
@@ -12,6 +11,7 @@ from postroom.integrations.django.isolation import isolated
 from postroom.outboxes import Outboxes
 from postroom.process.loops import for_databases
 from postroom.settings import DEFAULT_OUTBOX, Settings, unknown_outbox
+from postroom.stores.sqlite_paths import IN_MEMORY
 
 T = TypeVar("T")
 

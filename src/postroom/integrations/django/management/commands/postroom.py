@@ -10,7 +10,6 @@ from typing import Any
 from django.core.management.base import BaseCommand, CommandError, CommandParser
 
 from postroom._internal import shell
-from postroom._internal.in_memory import IN_MEMORY
 from postroom.cli.exit_codes import Exit
 from postroom.cli.loader import IMPORT_CONSUMERS
 from postroom.cli.main import app
@@ -24,6 +23,7 @@ from postroom.integrations.django.outbox import get_postroom
 from postroom.integrations.django.task_consumers import backend_consumers, celery_consumers
 from postroom.settings import Settings
 from postroom.store import Store
+from postroom.stores.sqlite_paths import IN_MEMORY
 
 _WITHOUT_SETTINGS = {"--help", "--version"}
 _INIT = re.compile(r"`postroom (?:--outbox (\S+) )?init`")

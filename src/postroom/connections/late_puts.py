@@ -22,8 +22,8 @@ from sqlalchemy import Connection, Engine, event
 from sqlalchemy.orm import Session, SessionTransaction
 from sqlalchemy.util.concurrency import await_only, in_greenlet
 
-from postroom._internal.captures import Capture, LatePut, captures
 from postroom.connections.await_check import is_sqlalchemy
+from postroom.connections.captures import Capture, LatePut, captures
 from postroom.connections.detect import unwrapped
 from postroom.connections.sqlalchemy_sessions import connections_of, sync_target
 from postroom.message import Message
