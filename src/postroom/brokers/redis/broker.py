@@ -152,7 +152,7 @@ class RedisBroker:
         self._subscriptions: dict[_AnySubscription, str] = {}
         self._joined: set[tuple[str, str]] = set()
         """The (group, topic) pairs subscribed so far; if one is missing later, it was deleted."""
-        self._known_groups: KnownGroups = {}
+        self._known_groups = KnownGroups()
         self._sources = StreamSources()
         self._gap_recorders: dict[str, Callable[[Gap], Awaitable[None]]] = {}
 
@@ -472,9 +472,7 @@ class RedisBroker:
             if topics is None or each[1] in topics:
                 self._joined.discard(each)
         done = await self._admin().drop(group, topics)
-        for topic, groups in self._known_groups.items():
-            if topics is None or topic in topics:
-                groups.discard(group.encode("utf-8", "surrogateescape"))
+        self._known_groups.forget(group, topics)
         return done
 
     @asynccontextmanager

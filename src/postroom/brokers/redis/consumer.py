@@ -1,7 +1,7 @@
 """Run the Redis commands of one consumer in a consumer group."""
 
 import asyncio
-from collections.abc import Sequence
+from collections.abc import Collection, Sequence
 from dataclasses import dataclass, field, replace
 
 from redis.exceptions import ResponseError
@@ -30,9 +30,28 @@ from postroom.lane import lane_of
 
 _MAX_LUA_ARGUMENTS = 7000
 """The most arguments that a Lua script can safely unpack into one command."""
-KnownGroups = dict[str, set[bytes]]
-"""The groups of each topic, as last read from the server."""
 _Waiting = dict[str, list[tuple[bytes, "asyncio.Future[bool]"]]]
+
+
+class KnownGroups:
+    """The groups of each topic, as last read from the server."""
+
+    def __init__(self) -> None:
+        self._groups: dict[str, set[bytes]] = {}
+
+    def of(self, topic: str) -> Collection[bytes]:
+        """Return the topic's last known groups."""
+        return self._groups.get(topic, ())
+
+    def replace(self, topic: str, groups: Collection[bytes]) -> None:
+        """Replace the topic's known groups."""
+        self._groups[topic] = set(groups)
+
+    def forget(self, group: str, topics: Collection[str] | None) -> None:
+        """Remove a dropped group from these topics, or from all."""
+        for topic, groups in self._groups.items():
+            if topics is None or topic in topics:
+                groups.discard(group.encode("utf-8", "surrogateescape"))
 
 
 class GroupMissing(Exception):
@@ -139,13 +158,13 @@ class Consumer:
         groups = [mapping.named(one)[b"name"] for one in reply]
         # If our group is missing, the server may have lost its data: keep the known groups.
         if self.group in map(decode_text, groups):
-            self._known_groups[topic] = set(groups)
+            self._known_groups.replace(topic, groups)
 
     async def restore(self, topic: str) -> None:
         """Recreate the group, and the topic's other known groups."""
         stream = self._names.stream(topic)
         reply = await self._client.script(
-            scripts.RESTORE, [stream], self.group, *self._known_groups.get(topic, ())
+            scripts.RESTORE, [stream], self.group, *self._known_groups.of(topic)
         )
         self.checked(reply)
 
