@@ -11,9 +11,11 @@ from tests.docs.generated import ROOT
 from tests.support.servers import CORE_ONLY
 from tests.sweep.planted import BUGS, SOURCE
 
+PAGE = (ROOT / "docs/contributing/invariants.md").read_text("utf-8")
+INVARIANTS, READING_LIST = PAGE.split("## An auditor's reading list")
 ROWS = [
     re.findall(r"`(.+?)`", line)
-    for line in (ROOT / "docs/contributing/invariants.md").read_text("utf-8").splitlines()
+    for line in INVARIANTS.splitlines()
     if line.startswith("| ") and not line.startswith("| Invariant")
 ]
 CONFORMANCE_TESTS = "".join(
@@ -30,6 +32,13 @@ def test_the_names_exist():
         own_tests = (ROOT / "tests" / test_file).read_text("utf-8")
         assert f"def {test_name}(" in own_tests + CONFORMANCE_TESTS
         assert BUGS[bug].file == file
+
+
+def test_the_reading_list_has_the_file_of_each_invariant():
+    listed = set(re.findall(r"^\| \d+ \| `(.+?)`", READING_LIST, re.MULTILINE))
+
+    assert listed >= {file for _, file, _, _ in ROWS}
+    assert [file for file in listed if not (SOURCE / file).exists()] == []
 
 
 @pytest.mark.server  # some of those tests need one
