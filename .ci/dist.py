@@ -6,15 +6,18 @@ import subprocess
 import sys
 import tomllib
 import venv
+from fnmatch import fnmatchcase
 from pathlib import Path
 from tempfile import TemporaryDirectory
 
 ROOT = Path(__file__).parents[1]
 SOURCE = ROOT / "src" / "postroom"
 EXAMPLE = re.compile(r'```python title="shop.py"\n(.*?)```\s+```console\n(.*?)```', re.DOTALL)
+COMMAND = re.compile(r"^\$ (.+)\n", re.MULTILINE)
 ENVIRONMENT = {
     name: value for name, value in os.environ.items() if not name.startswith(("POSTROOM", "PYTHON"))
 }
+ENVIRONMENT["PYTHONUNBUFFERED"] = "1"  # keeps the order of both streams, as a terminal does
 
 
 def package_files(folder: Path) -> set[Path]:
@@ -43,9 +46,9 @@ def check(artifact: Path, version: str, folder: Path) -> None:
     run(*install, f"{artifact}[cli,sqlalchemy]")
     program, console = EXAMPLE.search((ROOT / "README.md").read_text("utf-8")).groups()
     (folder / "shop.py").write_text(program, "utf-8")
-    for name, arguments in re.findall(r"(?m)^\$ (\S+) (.*)", console):
-        printed = run(python.with_name(name), *arguments.split())
-    if printed.strip() != console.splitlines()[-1]:
+    commands = " && ".join(COMMAND.findall(console))
+    printed = run("sh", "-c", f". venv/bin/activate; ({commands}) 2>&1 || echo failed")
+    if not fnmatchcase(printed, COMMAND.sub("", console).replace("...", "*")):
         sys.exit(f"With {artifact.name}, the README's example printed {printed!r}")
     if (printed := run(folder / "venv/bin/postroom", "--version")) != f"postroom {version}\n":
         sys.exit(f"With {artifact.name}, `postroom --version` printed {printed!r}")

@@ -1,7 +1,7 @@
 # One image for every process; compose.yaml chooses the command.
 # The build context is Postroom's repository, because the package is not on PyPI yet.
 FROM python:3.13-slim AS wheel
-COPY pyproject.toml README.md LICENSE /postroom/
+COPY pyproject.toml PYPI.md LICENSE /postroom/
 COPY src /postroom/src
 RUN pip wheel --no-deps --wheel-dir /wheels /postroom
 

@@ -170,10 +170,21 @@ def test_the_first_program_of_the_tasks_guide(tmp_path):
     follow(list(blocks("docs/guides/tasks.md"))[:2], tmp_path)
 
 
-def test_readme_example(tmp_path: Path) -> None:
-    _, program, commands, *_ = blocks("README.md")
+def test_readme_example(tmp_path, monkeypatch):
+    """The README shows all that a terminal shows, so standard error counts too."""
+    monkeypatch.setenv("PYTHONUNBUFFERED", "1")
+    _, _, program, commands, *_ = blocks("README.md")
+    follow([program], tmp_path)
 
-    follow([program, commands], tmp_path)
+    run_console(re.sub(r"(?m)^\$ .+", r"\g<0> 2>&1", commands.text), tmp_path)
+
+
+def test_the_package_description_has_the_readme_example_and_no_relative_link():
+    _, *example = blocks("PYPI.md")
+    _, _, program, commands, *_ = blocks("README.md")
+
+    assert [block.text for block in example] == [program.text, commands.text]
+    assert re.findall(r"\]\((?!https://).+?\)", (ROOT / "PYPI.md").read_text()) == []
 
 
 @pytest.mark.soak
