@@ -3,6 +3,7 @@
 import re
 import signal
 import subprocess
+import sys
 from pathlib import Path
 
 import pytest
@@ -58,6 +59,29 @@ def test_each_part_of_the_soak_has_its_own_job():
     workflow = (ROOT / ".github/workflows/ci.yml").read_text("utf-8")
 
     assert re.findall(r'"soak ONLY=(\w+)"', workflow) == make_variable("SOAK_PARTS")
+
+
+@pytest.mark.parametrize(
+    ("tag", "version", "section", "error"),
+    [
+        ("v1.2.0", "1.2.0", "1.2.0 - 2027-03-01\n\n- A fix.", ""),
+        ("v1.2.1", "1.2.0", "1.2.0 - 2027-03-01\n\n- A fix.", "pyproject.toml has 1.2.0"),
+        ("v1.2.0.dev0", "1.2.0.dev0", "1.2.0.dev0 - 2027-03-01\n\n- A fix.", "development"),
+        ("v1.2.0", "1.2.0", "Unreleased\n\n- A fix.", "is 'Unreleased'"),
+        ("v1.2.0", "1.2.0", "1.2.0\n\n- A fix.", "YYYY-MM-DD"),
+        ("v1.2.0", "1.2.0", "1.2.0 - 2027-03-01", "is empty"),
+    ],
+)
+def test_a_tag_must_match_the_version_and_the_changelog(tag, version, section, error, tmp_path):
+    (tmp_path / "pyproject.toml").write_text(f'[project]\nversion = "{version}"')
+    older = "## 1.1.0 - 2027-02-01\n\n- A feature.\n"
+    (tmp_path / "CHANGELOG.md").write_text(f"# Changelog\n\n## {section}\n\n{older}")
+    command = [sys.executable, ROOT / ".ci/check_tag.py", tag]
+
+    result = subprocess.run(command, cwd=tmp_path, capture_output=True, text=True, check=False)
+
+    assert result.returncode == (1 if error else 0)
+    assert error in result.stderr
 
 
 def test_the_time_limit_passes_on_the_output_and_the_exit_code():

@@ -8,6 +8,7 @@ on:
   schedule:
     - cron: "17 2 * * 0"
   workflow_dispatch:
+  workflow_call: # by release.yml
 
 permissions:
   contents: read
