@@ -149,7 +149,8 @@ def test_a_module_imports_only_the_messages_of_the_others(module):
 
 def test_the_guide_quotes_the_shop():
     source = "".join(path.read_text() for path in EXAMPLE.glob("shop/ordering/*.py"))
+    _program, _commands, *quotations = blocks("docs/guides/saga.md")
 
-    quoted = [block.text in source for block in blocks("docs/guides/saga.md")]
+    quoted = [block.text in source for block in quotations]
 
     assert quoted == [True, True]
