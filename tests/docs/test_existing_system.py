@@ -1,4 +1,4 @@
-"""The programs of "Add Postroom to an existing system" do what the guide says."""
+"""The programs of the guides for an existing system do what the guides say."""
 
 import json
 import runpy
@@ -41,25 +41,23 @@ if __name__ == "__main__":
 
 @pytest.fixture(autouse=True)
 def programs(tmp_path, monkeypatch):
-    for block in blocks("docs/guides/existing-system.md"):
-        if block.title:
-            (tmp_path / block.title).write_text(block.text)
+    for guide in ("producer", "consumer", "formats"):
+        for block in blocks(f"docs/guides/existing-{guide}.md"):
+            if block.title:
+                (tmp_path / block.title).write_text(block.text)
     monkeypatch.chdir(tmp_path)
 
 
 def test_json_and_envelopes():
     formats = SimpleNamespace(**runpy.run_path("formats.py"))
     paid = formats.OrderPaid(paid_at=datetime.fromisoformat("2026-03-01T10:00"))
-    shipped = formats.OrderShipped(number=7)
 
     assert encode(paid).payload == b'{"paidAt":"2026-03-01T10:00:00"}'
     assert decode(encode(paid), formats.OrderPaid) == paid
-    assert encode(shipped).payload == b'{"pattern":"order_shipped","data":{"number":7}}'
-    assert decode(encode(shipped), formats.OrderShipped) == shipped
 
     @formats.message("Shop:Shipped", codec=formats.masstransit)
-    class Shipped(formats.OrderShipped):
-        pass
+    class Shipped(formats.BaseModel):
+        number: int
 
     sent = encode(Shipped(number=7), id="m-1")
     assert json.loads(sent.payload) == {
@@ -98,7 +96,7 @@ def test_avro(schema_registry, tmp_path, monkeypatch):
 @pytest.mark.timeout(240)
 def test_the_old_tables_the_producer_and_the_consumer(rabbitmq, tmp_path):
     def shell(command):
-        return run(f"POSTROOM_BROKER='{rabbitmq}' {command}", tmp_path)
+        return run(f"AMQP_URL='{rabbitmq}' {command}", tmp_path)
 
     billing = tmp_path / "billing.py"
     billing.write_text(billing.read_text().replace("billing.db", "orders.db"))
@@ -111,8 +109,9 @@ def test_the_old_tables_the_producer_and_the_consumer(rabbitmq, tmp_path):
         channel.queue_declare("billing.orders", durable=True)
         channel.queue_bind("billing.orders", "shop", "order.*")
         shell("postroom --app orders:app init")
-        shell("python move.py")
-        shell("python move.py")
+        for _ in range(2):
+            shell("python copy_outbox.py")
+            shell("python copy_inbox.py")
         shell("postroom --app orders:app relay --until-empty")
         _, moved, _ = channel.basic_get("billing.orders", auto_ack=True)
         handled = pika.BasicProperties(headers={"__TypeId__": "com.example.OrderCreated"})
@@ -124,7 +123,7 @@ def test_the_old_tables_the_producer_and_the_consumer(rabbitmq, tmp_path):
     printed = shell("postroom --app billing:app consume --until-empty")
 
     assert moved.message_id == "1041"
-    assert [line for line in printed.splitlines() if line.isdecimal()] == ["42"]
+    assert [line for line in printed.splitlines() if "billed" in line] == ["billed order 42"]
 
 
 @pytest.mark.soak
