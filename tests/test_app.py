@@ -87,7 +87,7 @@ async def test_a_message_goes_all_the_way(settings: Settings) -> None:
 
 
 async def test_a_consumer_that_cannot_begin_is_told_before_the_block(settings: Settings) -> None:
-    """Whoever waits there for its messages would wait for ever."""
+    """Otherwise the block would wait for its messages for ever."""
     async with Postroom(settings) as postroom:
         idle = Consumer("idle", begin=MemoryStore().begin, store=postroom.store)
 
@@ -315,7 +315,7 @@ def test_what_cannot_be_called_begins_no_transaction(begin: Any) -> None:
 
 
 async def test_what_begins_no_transaction_is_named(settings: Settings) -> None:
-    """And not the tables, which are there."""
+    """The error must not blame the tables, which exist."""
     without_path: Any = sqlite3_transactions
     async with Postroom(settings) as postroom:
         consumer = Consumer("billing", begin=without_path, store=postroom.store)

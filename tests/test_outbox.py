@@ -96,7 +96,7 @@ async def test_one_id_twice_in_a_call_is_refused() -> None:
 
 
 async def test_an_event_in_the_place_of_the_connection_is_refused() -> None:
-    """Else the message would be gone without a word: there seems to be nothing to put."""
+    """Otherwise the call would have no messages, and lose the event silently."""
     event: Any = OrderPlaced("a")
     store = MemoryStore()
 

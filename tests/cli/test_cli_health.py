@@ -100,7 +100,7 @@ def test_a_relay_without_its_broker_is_live_and_not_ready(shop: Shop) -> None:
 @pytest.mark.soak
 @pytest.mark.parametrize("server", needed(postgresql_servers(), "PostgreSQL"))
 def test_a_relay_waits_for_a_database_that_starts_later(shop: Shop, server: Server) -> None:
-    """And is not ready meanwhile; what no waiting can cure ends it."""
+    """It is not ready meanwhile, and exits on a permanent error."""
     parts = urlsplit(server.url)
     with (
         postgresql.sandbox(server.url) as sandbox,

@@ -203,7 +203,7 @@ def test_what_waits_can_be_tried_at_once(shop: Shop) -> None:
 
 
 def test_what_waits_for_a_consumer_that_is_gone_can_be_deleted(shop: Shop) -> None:
-    """But nothing without saying what, and nothing that is dead or another's."""
+    """That needs a filter, and leaves dead letters and other consumers' messages."""
     shop.keep(Kept("billing", shop.order(1)), given_up(shop.order(2)))
     shop.keep(Kept("billing", shop.order(3), Retry(delay=LATER, error="not yet")))
     shop.keep(Kept("mail", shop.order(4)))
@@ -265,7 +265,7 @@ def noted(shop: Shop) -> list[str]:
 
 
 def test_until_empty_waits_for_what_is_stored_and_due(notes: Shop) -> None:
-    """And not for what waits for another time."""
+    """It does not wait for messages that are due later."""
     notes.subscribe("notes", "shop.order-placed")  # so that its empty queue is seen at once
     due, later = notes.order(1), notes.order(2)
     notes.keep(

@@ -108,7 +108,7 @@ def test_the_payload_is_the_data_as_it_was_written(
     ],
 )
 def test_what_is_no_event_has_no_id(payload: bytes, why: str) -> None:
-    """Nor does the id beside it count: it may be that of a batch, or of nothing."""
+    """The broker's id is not used either, because it may identify a batch."""
     found = arrived(payload)
 
     assert (found.id, found.type, found.payload) == ("", "orders", payload)

@@ -22,7 +22,7 @@ class LockNotAvailableError(Exception):
 
 
 class HurriedClock(ManualClock):
-    """Whoever sleeps by it finds that the time has passed."""
+    """A clock whose `sleep` advances the time without waiting."""
 
     async def sleep(self, seconds: float) -> None:
         """Let the time pass at once."""

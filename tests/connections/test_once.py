@@ -90,7 +90,7 @@ async def test_of_two_side_by_side_none_succeeds_that_the_other_has_undone(
 
 @third_client_group
 async def test_it_needs_a_transaction(shop: Any) -> None:
-    """And never advises to write first: the effect would come before the question."""
+    """The error must not advise a write first, which would precede the duplicate check."""
     with pytest.raises(NoTransaction, match=OPENS) as refused:
         async with shop.once("shipping", "m"):
             pass

@@ -152,7 +152,7 @@ def test_full(path: Path) -> None:
 
 
 def test_no_room_for_the_shared_memory_of_a_file_is_a_full_disk() -> None:
-    """As it comes from whoever opens the file first; no small disk is at hand to bring it about."""
+    """The error is constructed, because the test cannot fill a disk."""
     error = sqlite3.OperationalError("disk I/O error")
     error.sqlite_errorcode = sqlite3.SQLITE_IOERR_SHMSIZE
 

@@ -226,7 +226,7 @@ async def test_an_async_engine_in_autocommit_is_refused(path: Path, store: Sqlit
 
 
 def test_several_engines_in_a_session(engine: sa.Engine, outbox: SyncOutbox, watcher: Any) -> None:
-    """Which of them holds the business data only the caller knows."""
+    """Only the caller knows which engine has the business data."""
     with Session(binds={Order: engine}) as session:
         session.add(Order(id="a"))
         with pytest.raises(PutRefused, match="bind_arguments"):

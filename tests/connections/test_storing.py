@@ -53,7 +53,7 @@ def everything(store: Writer) -> list[tuple[Statement, int]]:
 
 @first_client_group
 async def test_every_statement_tells_by_its_rows_what_happened(shop: Any) -> None:
-    """Also the second time: what a savepoint takes back was never there."""
+    """A repeat after a savepoint's rollback gives the same results."""
     statements = everything(shop.store)
     seen = []
     await shop.begin()

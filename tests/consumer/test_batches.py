@@ -98,7 +98,7 @@ async def test_what_only_waited_in_another_process_shares_batches_again(simple: 
 
 
 async def test_a_divided_batch_counts_each_start_once(simple: Billing) -> None:
-    """Else a failure beside a message would stand against it like the end of a process."""
+    """Otherwise another message's failure would count as a crash of this one."""
     counts = set[int]()
 
     def fail(order: OrderPlaced, _context: Any) -> None:
@@ -119,7 +119,7 @@ async def test_a_divided_batch_counts_each_start_once(simple: Billing) -> None:
 
 
 async def test_a_planned_end_counts_no_start_of_what_has_not_begun(simple: Billing) -> None:
-    """Else the next process would try each alone, and give it up sooner."""
+    """Otherwise the next process would run each alone, and dead-letter it sooner."""
     await _taken_and_left(simple, *orders(20))
     loop, stop = asyncio.get_running_loop(), asyncio.Event()
 

@@ -88,7 +88,7 @@ async def test_the_rest_is_done_on_sqlite(billing: Billing) -> None:
 @pytest.mark.parametrize("kind", list(KINDS | BEGUN_ANEW))
 @pytest.mark.parametrize("server", SERVERS)
 async def test_the_rest_is_done_on_postgresql(server: Server, kind: str) -> None:
-    """Also where the next transaction has failed, so that nobody can ask in it."""
+    """This holds even if the next transaction is aborted, and accepts no query."""
     async with postgresql_billing(kind, server) as billing:
         billing.invoke = committing(billing, WRONG)
         await finish(billing, mode="direct")

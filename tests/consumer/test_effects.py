@@ -45,7 +45,7 @@ async def test_a_failing_handler_leaves_nothing_and_runs_again(billing: Billing)
 
 
 async def test_concurrent_duplicates_take_effect_once(billing: Billing) -> None:
-    """Also when they are handled side by side: without a key nothing keeps them apart."""
+    """They have no key, so they are handled concurrently."""
     order = replace(_message(OrderPlaced("ann", 1)), key=None)
     await billing.publish(*[order] * 6)
 

@@ -133,7 +133,7 @@ async def test_without_deduplication_every_delivery_takes_effect(simple: Billing
 async def test_without_deduplication_a_message_keeps_its_id_until_it_is_done(
     simple: Billing,
 ) -> None:
-    """Else nobody could count how often it has failed, and it would be tried for ever."""
+    """Otherwise its attempts could not be counted, and it would be retried for ever."""
     naming = Identifier(simple.consumer(ids=ids.every_delivery))
     await simple.publish(order(1), order(1))
     async with simple.broker.subscribe(["shop.order-placed"], group="g", prefetch=2) as box:

@@ -27,7 +27,7 @@ from tests.consumer.conftest import Billing, OrderPlaced, _message
 async def test_a_locked_database_pauses_the_consumer_and_spends_no_attempt(
     simple: Billing, tmp_path: Path
 ) -> None:
-    """Not one of the deliveries in flight comes back with an attempt more."""
+    """No attempt is counted for the deliveries in flight."""
     path = tmp_path / "billing.db"
     simple.patience = 0.05
     attempts: list[int | None] = []
@@ -51,7 +51,7 @@ async def test_a_locked_database_pauses_the_consumer_and_spends_no_attempt(
 
 
 async def test_an_outage_is_no_error_to_ignore(simple: Billing) -> None:
-    """Else the message would be remembered without its effect."""
+    """Otherwise the message would get an inbox row without its effect."""
     consumer = simple.consumer(errors={Exception: "ignore"})
     away = iter([True])
 
@@ -69,7 +69,7 @@ async def test_an_outage_is_no_error_to_ignore(simple: Billing) -> None:
 
 @pytest.mark.parametrize("late", [False, True], ids=["from the start", "later"])
 async def test_who_may_store_nothing_gives_nothing_up(simple: Billing, late: bool) -> None:
-    """Else every message would be a dead letter for want of a right."""
+    """Otherwise a missing privilege would dead-letter every message."""
     consumer = simple.consumer(mode="store-first")
 
     def allowed(action: int, table: str | None, *_: object) -> int:

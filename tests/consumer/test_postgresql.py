@@ -85,7 +85,7 @@ async def test_a_failing_handler_leaves_nothing_and_runs_again(
 
 
 async def test_concurrent_duplicates_take_effect_once(billing: PostgresqlBilling) -> None:
-    """Also when they are handled side by side: without a key nothing keeps them apart."""
+    """They have no key, so they are handled concurrently."""
     order = replace(_message(OrderPlaced("ann", 1)), key=None)
     await billing.publish(*[order] * 6)
 
@@ -243,7 +243,7 @@ async def test_the_messages_of_a_key_keep_their_order(billing: PostgresqlBilling
 
 
 async def test_whatever_others_have_sent_can_be_stored(simple: PostgresqlBilling) -> None:
-    """Else the broker would bring it again and again, and nobody could look at it here."""
+    """Otherwise the broker would redeliver it for ever, and no operator could inspect it."""
     odd = Message(
         id="i\0" * 300,
         type="t\0" * 300,

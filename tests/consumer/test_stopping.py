@@ -71,7 +71,7 @@ async def test_a_handler_that_waits_for_its_transaction_does_not_begin(
 async def test_a_pool_that_gives_no_connection_is_not_waited_for(
     simple: Billing, stored: bool
 ) -> None:
-    """Nor taken for a broker that does not answer."""
+    """It is not mistaken for a broker timeout either."""
     stop, paused = asyncio.Event(), asyncio.Event()
 
     @asynccontextmanager

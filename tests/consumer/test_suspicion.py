@@ -51,7 +51,7 @@ async def test_what_the_author_says_of_an_error_is_no_guess(simple: Billing) -> 
 
 @pytest.mark.usefixtures("archive")
 async def test_an_outage_requeues_a_message_even_if_all_errors_are_ignored(simple: Billing) -> None:
-    """Else a session that an administrator ends would cost an effect."""
+    """Otherwise a session that an administrator terminates would lose an effect."""
     consumer = simple.consumer(errors={Exception: "ignore"})
     delivery = FlakyDelivery(_message(OrderPlaced("ann", 1, trouble="yes")), hears=("release",))
 

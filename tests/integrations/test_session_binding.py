@@ -71,7 +71,7 @@ def test_a_session_inside_a_transaction_of_a_test(place: Place, outbox: SessionO
 
 
 def test_several_engines(simple: Place) -> None:
-    """Which of them holds the outbox only the caller knows."""
+    """Only the caller knows which engine has the outbox."""
     engine = simple.engine()
     told = SessionOutbox(simple.store, bind_arguments={"mapper": Order})
     lost = SessionOutbox(simple.store)

@@ -264,7 +264,7 @@ async def test_an_address_that_is_none_is_refused(address: str) -> None:
 
 
 async def test_a_port_that_does_not_exist_is_refused() -> None:
-    """Else the system may take another one: 99999 is 34463 to it."""
+    """Otherwise the system would truncate 99999 to 34463."""
     with pytest.raises(SettingsError, match="the highest port is 65535"):
         async with Health().served("127.0.0.1:99999"):
             pass

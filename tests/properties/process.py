@@ -39,7 +39,7 @@ class Broken(BaseException):
 
 
 class Recorder(Protocol):
-    """Whoever writes down what relays do to the world."""
+    """Records the effects of the relays."""
 
     async def before_publish(
         self, process: "Process", messages: Sequence[Message], *, stopped: bool

@@ -54,7 +54,7 @@ def test_who_knows_the_event_alone_understands_the_message(message: Message, sou
 
 @given(MESSAGES, SOURCES)
 def test_an_envelope_says_the_same_as_headers(message: Message, source: str) -> None:
-    """Whoever sends it, and in whatever mode: the consumer gets one message."""
+    """The consumer gets the same message from each sender and mode."""
     event = event_of(message, source)
     attributes = {name: text for name, text in event.headers.items() if name.startswith("ce-")}
     members = {name.removeprefix("ce-"): text for name, text in attributes.items()}

@@ -191,13 +191,13 @@ class OutboxMachine(RuleBasedStateMachine):
 
 
 class MemoryMachine(OutboxMachine):
-    """Over the store in plain Python."""
+    """On the memory store."""
 
     sandbox = MemoryFixture
 
 
 class SqliteMachine(OutboxMachine):
-    """Over a file, which a stranger may lock."""
+    """On an SQLite file, which another connection may lock."""
 
     sandbox = SqliteFixture
 

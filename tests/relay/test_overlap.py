@@ -279,7 +279,7 @@ async def test_two_rounds_that_meet_one_outage_pause_once(stage: Stage) -> None:
 
 
 async def test_what_was_unknown_once_goes_in_a_round_by_itself(stage: Stage) -> None:
-    """Whoever is in flight beside a killer would share its fate, or be taken for it."""
+    """A message that closes the connection would fail the others in flight too."""
     stage.commit(*(message for key in range(20) for message in notes(10, f"k{key}")))
     relay = await warmed(stage)
     broker = turnstile_of(stage)

@@ -247,7 +247,7 @@ async def test_a_database_that_can_only_be_read_is_not_back(stage: Stage) -> Non
 
 
 async def test_the_pause_grows_once_for_all_that_the_outage_stops(stage: Stage) -> None:
-    """Else the loops of one relay make each other wait for a database that is back."""
+    """Otherwise each loop would raise the backoff, and delay the recovery."""
     store = Flaky(stage.store)
     owns, enough, stop = asyncio.Event(), asyncio.Event(), asyncio.Event()
     lost: list[tuple[float, timedelta]] = []

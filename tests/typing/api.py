@@ -289,7 +289,7 @@ def first(store: Store, session: Session) -> bool:
 
 
 async def first_async(store: Store, later: AsyncSession) -> None:
-    """So can it on asynchronous connections."""
+    """The same on asynchronous connections."""
     inbox = Inbox(store, "billing")
 
     async def bill(session: AsyncSession) -> None:

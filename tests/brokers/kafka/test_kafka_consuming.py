@@ -100,7 +100,7 @@ async def test_what_was_never_handed_out_is_not_redelivered_after_a_stop(
 async def test_kafka_is_told_before_anything_is_handed_out(
     broker: KafkaBroker, kafka_client: Client, topic: str
 ) -> None:
-    """So that what kills the process at once is known as redelivered."""
+    """A message that crashes the process is then marked as redelivered."""
     await outcome(broker, message("poison", topic=topic))
     async with broker.subscribe([topic], group="billing", prefetch=1) as box:
         await _next(box)

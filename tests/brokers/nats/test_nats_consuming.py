@@ -222,7 +222,7 @@ async def test_what_expires_before_it_is_handed_out_becomes_a_dead_letter(
 async def test_leaving_gives_everything_back_at_once_and_in_order(
     client: Client, broker: NatsBroker, topic: str
 ) -> None:
-    """Also what nobody has seen yet; the server's own patience of 30 seconds is not awaited."""
+    """This includes prefetched messages, without waiting for the ack timeout of 30 seconds."""
     names = [f"{number:02}" for number in range(20)]
     await outcome(broker, *(message(name, topic=topic, key="k") for name in names))
     async with broker.subscribe([topic], group="billing", prefetch=20) as box:

@@ -380,7 +380,7 @@ async def test_an_answer_that_breaks_the_reader_ends_the_connection(
 async def test_how_a_message_looks_on_the_wire(
     broker: NatsBroker, jetstream: Sandbox, topic: str
 ) -> None:
-    """As nats-py reads it, which knows nothing of us."""
+    """A plain nats-py client reads the message."""
     moment = datetime(2030, 1, 1, tzinfo=UTC)
     sent = message(
         "0192",

@@ -102,7 +102,7 @@ async def test_a_frozen_server_is_answered_for_in_time(server: NatsServer, clien
 async def test_what_a_killed_consumer_had_comes_to_another_uncounted(
     server: NatsServer, client: Client
 ) -> None:
-    """Also what it held without having handed it out; only after the server's patience."""
+    """This includes its prefetched messages, after the server's ack timeout."""
     broker = client(server.url, ack_wait=timedelta(seconds=2))
     await opened(broker)
     names = ["a", "b", "c", "d"]

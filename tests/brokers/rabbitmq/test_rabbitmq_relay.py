@@ -211,7 +211,7 @@ def test_the_queue_of_a_consumer_is_seen_by_its_name(
 def test_the_database_names_the_consumers_that_worked_here(
     shop: Shop, rabbit: Sandbox, exchange: str
 ) -> None:
-    """So a queue that stands still is a problem, whoever asks."""
+    """Every process can then report a stalled queue."""
     environ = {"POSTROOM_BROKER": f"{rabbit.url}?exchange={exchange}"}
     nobody = shop.cli("topology", "--apply", **environ)
     assert shop.cli("init", **environ).code == 0

@@ -52,7 +52,7 @@ class RedisSuite(BrokerSuite):
 
 @pytest.mark.soak_cases(*LATE_ANSWERS)
 class TestStreams(RedisSuite):
-    """As it comes."""
+    """The default options."""
 
 
 @pytest.mark.soak_except(*CORE_TESTS)

@@ -185,7 +185,7 @@ async def test_a_server_that_was_away_is_used_again(how: str) -> None:
 
 @pytest.mark.soak
 def test_a_killed_server_leaves_no_process_behind() -> None:
-    """Not one either that is nobody's child any more: it would keep the next from starting."""
+    """This includes orphans, which would keep the next server from starting."""
     if not installed():
         missing("PostgreSQL")
     server = PostgresqlServer(installed()[-1])

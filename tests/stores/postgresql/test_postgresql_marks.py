@@ -258,7 +258,7 @@ CARELESS_KEEPING: Plant = ("keep-marks", "and lane.nudges = known.nudges", "and 
 async def test_a_desk_lowers_the_mark_while_the_owner_raises_it(
     sandbox: StoreFixture, plant: Plant | None
 ) -> None:
-    """Whoever commits last: the row that the desk made ready is read."""
+    """In either order of commits, the row that the desk made ready is read."""
     store = await sandbox.store(*([plant] if plant else []))
     lanes = await lease(store)
     await sandbox.put(message("parked"))

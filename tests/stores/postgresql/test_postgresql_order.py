@@ -124,7 +124,7 @@ async def test_a_takeover_in_the_middle_of_a_chunked_release_keeps_the_order(
 
 
 async def test_what_somebody_is_cancelling_is_not_sent_meanwhile(sandbox: StoreFixture) -> None:
-    """Nor does it keep the relay waiting; another one who wants it does wait, and is too late."""
+    """The relay does not wait for the row; a second operator waits, and then finds it gone."""
     store = await sandbox.store()
     lanes = await lease(store)
     now = sandbox.clock.now()

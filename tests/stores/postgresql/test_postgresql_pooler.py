@@ -121,7 +121,7 @@ async def test_a_direct_connection_is_not_taken_for_a_pooler(
 
 
 async def test_nothing_stays_behind_in_a_session(sandbox: StoreFixture, server: Server) -> None:
-    """Whoever gets the server's connection next finds it as it was."""
+    """The next client of the server's connection finds it unchanged."""
     with pooled(server.url) as untouched:
         before = await state(untouched)
         store = PostgresqlStore(untouched, schema=sandbox.schema)

@@ -131,7 +131,7 @@ async def test_each_of_many_commits_is_heard_by_the_wait_after_it(sandbox: Store
 async def test_commits_that_follow_each_other_share_one_word(
     sandbox: StoreFixture, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Whoever was woken says only after a while that it sleeps again, and then looks once more."""
+    """A woken relay registers for notifications after a delay, and then reads once more."""
     monkeypatch.setattr(listener, "NOTIFY_COOLDOWN", 1.0)
     store = await asleep(sandbox)
     await sandbox.sql(PLAIN, "wakes")
@@ -241,7 +241,7 @@ async def test_a_commit_without_a_notification_wakes_every_task(sandbox):
 
 
 async def test_a_listener_that_was_ended_mends_itself(sandbox: StoreFixture) -> None:
-    """And ends the wait, for something may have been missed."""
+    """It also ends the wait, because a notification may have been missed."""
     store = await asleep(sandbox)
     assert store._listener is not None
     pid = store._listener._connection.get_server_pid()
