@@ -64,7 +64,7 @@ async def test_a_postroom_that_is_not_open_is_explained(system):
 
 async def test_the_application_of_the_guide(system, monkeypatch):
     (dead,) = await system.dead(payload=b'{"card": "card-number", "cents": 990}'.ljust(2000))
-    (program,) = (one for one in blocks("docs/guides/console.md") if one.title)
+    (program,) = (one for one in blocks("docs/guides/console.md") if one.title == "ops.py")
     (system.path / "ops.py").write_text(program.text)
     monkeypatch.chdir(system.path)
     monkeypatch.setenv("PROXY_SECRET", "secret")
