@@ -117,7 +117,7 @@ crash: $(DEV) servers $(BUILT) ## Run the tests of `make check` that kill proces
 	$(PYTEST) -n $(CRASH_WORKERS) --dist loadgroup $(SKIP_CORE) -m "not soak and crash" $$(grep -rl --include='test_*.py' 'mark\.crash' tests | sort)
 
 docs: $(DEV) servers $(BUILT) site ## Build and check the pages, and run their programs and commands
-	$(PYTEST) $(PARALLEL) -m "" $(patsubst %,tests/docs/test_%.py,pages_and_links performance_tables docs examples saga_shop web_guides) \
+	$(PYTEST) $(PARALLEL) -m "" $(patsubst %,tests/docs/test_%.py,pages_and_links performance_tables docs guides examples saga_shop web_guides) \
 	  tests/observe/test_incident.py \
 	  $(addprefix tests/integrations/test_django.py::,test_guide_from_an_empty_folder test_example)
 

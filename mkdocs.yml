@@ -49,9 +49,11 @@ nav:
       - guides/servers.md
       - guides/consumers.md
       - guides/failures.md
+      - explain/guarantees.md
       - guides/run.md
       - guides/deploy.md
       - guides/monitoring.md
+      - guides/production.md
   - Tasks:
       - guides/tasks.md
       - guides/periodic.md
@@ -64,8 +66,12 @@ nav:
       - guides/celery.md
       - guides/sqlalchemy.md
       - guides/alembic.md
-  - Publishing:
+  - Existing systems:
       - guides/existing-system.md
+      - guides/existing-consumer.md
+      - guides/existing-producer.md
+      - guides/existing-formats.md
+  - Publishing:
       - guides/connections.md
       - guides/use-cases.md
       - guides/one-database.md
@@ -101,7 +107,6 @@ nav:
       - guides/drivers.md
   - Concepts:
       - glossary.md
-      - explain/guarantees.md
       - explain/ordering.md
       - explain/consumer.md
       - explain/host-process.md
@@ -130,10 +135,28 @@ nav:
       - reference/tables.md
       - reference/events.md
       - reference/metrics.md
+      - reference/spans.md
       - reference/formats.md
       - reference/errors.md
+      - reference/driver-protocols.md
       - reference/compatibility.md
       - upgrading.md
+  - Rules and limits:
+      - reference/clients.md
+      - reference/unique-and-sensitive.md
+      - reference/outboxes.md
+      - reference/debezium.md
+      - reference/matching.md
+      - reference/handlers.md
+      - reference/long-attempts.md
+      - reference/tasks.md
+      - reference/webhooks.md
+      - reference/django.md
+      - reference/integrations.md
+      - reference/processes.md
+      - reference/recovery.md
+      - reference/erasure.md
+      - reference/testing.md
   - For contributors:
       - explain/architecture.md
       - contributing/invariants.md

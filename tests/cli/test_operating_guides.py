@@ -211,7 +211,7 @@ def test_erasing_a_person(apps):
     apps.send(2, 3, key="customer-42")
     apps.bill()
 
-    with following(apps, "erase.md", "Erase a person's data") as run:
+    with following(apps, "erase.md", "Erasing in every service") as run:
         run("erase")
         assert len(files_with("customer-42")) == 3
         run("erase")
@@ -245,7 +245,7 @@ def test_archiving_erasing_and_replaying(apps):
     for column in ("created_at", "settled_at"):
         sql("shop.db", f"update postroom_outbox set {column} = {column} - {ten_days}")
 
-    with following(apps, "archive.md", "Archiving sent messages") as run:
+    with following(apps, "archive.md", "Daily archiving") as run:
         assert "4 sent messages" in run("prune", DIR="old").out
     (file,) = Path("old").iterdir()
     with following(apps, "erase.md", "Archives") as run:

@@ -83,7 +83,8 @@ def test_prometheus_scrapes_every_worker_and_monitor():
 
 def test_the_guide_quotes_the_example():
     source = "\n".join(path.read_text() for path in compose.EXAMPLE.glob("*/*.py"))
-    quotes = [block.text for block in blocks(GUIDE) if block.language == "python"]
+    fragments = (block for block in blocks(GUIDE) if block.title is None)
+    quotes = [block.text for block in fragments if block.language == "python"]
 
     assert quotes
     for quote in quotes:
@@ -140,7 +141,8 @@ def test_make_example_and_the_commands_of_the_readme(tmp_path):
                 line = example.stdout.readline()
                 assert line, printed
                 printed += line
-            shown = next(blocks(GUIDE)).text.removeprefix("$ make example\n")
+            (command,) = (block for block in blocks(GUIDE) if "$ make example" in block.text)
+            shown = command.text.removeprefix("$ make example\n")
             assert matches(shown, printed), printed
             shop = re.search(r"(http://\S+)/docs", printed)[1]
             payments = re.search(r"(http://\S+)/charges", printed)[1]

@@ -110,48 +110,6 @@ def test_tutorial(page: str, tmp_path: Path) -> None:
 
 
 @pytest.mark.soak
-def test_the_first_task_of_the_sqlalchemy_guide(tmp_path):
-    follow(list(blocks("docs/guides/sqlalchemy.md"))[:2], tmp_path)
-
-
-@pytest.mark.soak
-def test_domain_events_with_the_program_of_one_database(tmp_path):
-    program, commands = blocks("docs/guides/one-database.md")
-    (changed,) = blocks("docs/guides/domain-events.md")
-    (tmp_path / "shop.py").write_text(re.sub(r"route = .+\napp = .+\n", changed.text, program.text))
-
-    follow([commands], tmp_path)
-
-    assert '"state": "sent"' in run("postroom --app shop:app find --route orders --json", tmp_path)
-
-
-@pytest.mark.soak
-@pytest.mark.slow
-def test_the_tenants_of_the_guide(tmp_path):
-    follow(list(blocks("docs/guides/outboxes.md"))[:3], tmp_path)
-
-
-@pytest.mark.soak
-def test_a_shop_on_servers(postgresql: str, rabbitmq: str, tmp_path: Path) -> None:
-    """The sample for clients without SQLAlchemy, with imports and a handler added."""
-    setup, put = next(blocks("docs/guides/connections.md")).text.split("\n\n")
-    (tmp_path / "postroom.toml").write_text(f'store = "{postgresql}"\nbroker = "{rabbitmq}"')
-    (tmp_path / "place.py").write_text(f"from shop import *\n{put}pool.close()")
-    (tmp_path / "shop.py").write_text(
-        "from psycopg_pool import ConnectionPool\n"
-        "from postroom import Postroom\n"
-        "from postroom.connections import psycopg_transactions\n"
-        f"{setup}\n"
-        "billing.on('shop.order-placed')(lambda order: print(order.key))"
-    )
-    command = "postroom --app shop:app"
-
-    run(f"{command} init && {command} topology --apply && python place.py", tmp_path)
-
-    assert run(f"{command} run --until-empty", tmp_path) == "42\n"
-
-
-@pytest.mark.soak
 def test_readme_task(tmp_path):
     *_, task = blocks("README.md")
     declaration, _, call = task.text.replace("...", "print(email)").rpartition("\n\n")
@@ -163,11 +121,6 @@ def test_readme_task(tmp_path):
     run("postroom --app shop:app init && python go.py", tmp_path)
 
     assert run("postroom --app shop:app run --until-empty", tmp_path) == "ada@example.com\n"
-
-
-@pytest.mark.soak
-def test_the_first_program_of_the_tasks_guide(tmp_path):
-    follow(list(blocks("docs/guides/tasks.md"))[:2], tmp_path)
 
 
 def test_readme_example(tmp_path, monkeypatch):
@@ -204,7 +157,7 @@ def test_a_first_application_on_servers(name, postgresql, rabbitmq, tmp_path, mo
 @pytest.mark.soak
 @pytest.mark.parametrize(
     "page",
-    ["docs/guides/sqlalchemy.md", "docs/guides/cloudevents.md", "docs/reference/operations.md"],
+    ["docs/guides/sqlalchemy.md", "docs/reference/operations.md"],
 )
 def test_program_and_its_output(page: str, tmp_path: Path) -> None:
     """The program of the page prints what the page says."""
@@ -246,21 +199,7 @@ def test_the_tests_of_a_guide_pass(page: str, tmp_path: Path) -> None:
     assert run.returncode == 0, run.stdout + run.stderr
 
 
-@pytest.mark.parametrize(
-    "page",
-    [
-        "docs/guides/cloudevents.md",
-        "docs/guides/connections.md",
-        "docs/guides/deploy.md",
-        "docs/guides/drivers.md",
-        "docs/guides/existing-system.md",
-        "docs/guides/middleware.md",
-        "docs/guides/own-loop.md",
-        "docs/guides/running-work.md",
-        "docs/guides/sqlalchemy.md",
-        "docs/guides/testing.md",
-    ],
-)
+@pytest.mark.parametrize("page", [page for page in PAGES if page.startswith("docs/guides/")])
 def test_every_python_block_is_python(page: str) -> None:
     for block in blocks(page):
         if block.language == "python":
