@@ -21,7 +21,10 @@ import uvloop
 from hypothesis import HealthCheck, settings
 
 from postroom.process import replacement
-from tests.support.servers import MISSING
+
+pytest.register_assert_rewrite("tests.support")
+
+from tests.support.servers import MISSING  # noqa: E402
 
 pytest_plugins = ["tests.support.progress", "tests.support.tiers"]
 

@@ -2,6 +2,7 @@
 
 import ast
 import inspect
+import re
 import subprocess
 import sys
 from graphlib import TopologicalSorter
@@ -129,6 +130,15 @@ def test_no_modules_import_each_other():
     imports = {module: graph.find_modules_directly_imported_by(module) for module in graph.modules}
 
     assert "postroom.app" in list(TopologicalSorter(imports).static_order())
+
+
+def test_no_test_module_is_imported():
+    """Shared helpers belong in tests/support."""
+    pattern = re.compile(r"^ *(?:from|import) tests\b.*[. ]test_.*", re.MULTILINE)
+    sources = [path.read_text("utf-8") for path in Path(__file__).parent.rglob("*.py")]
+
+    assert pattern.search("from tests.tasks.test_tasks import app")
+    assert [line for source in sources for line in pattern.findall(source)] == []
 
 
 @pytest.mark.parametrize(

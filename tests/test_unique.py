@@ -18,8 +18,8 @@ from postroom.stores.memory import MemoryStore
 from postroom.testing.clock import ManualClock
 from postroom.testing.recording import SyncRecordingOutbox
 from tests.consumer.conftest import OrderPlaced
-from tests.consumer.test_inbox_worker import orders
-from tests.consumer.test_without_inbox import billing  # noqa: F401 - a fixture
+from tests.support.stored_messages import orders
+from tests.support.without_inbox import billing  # noqa: F401 - a fixture
 
 PAID = {"type": "paid"}
 

@@ -10,7 +10,7 @@ from postroom.broker import Builder
 from postroom.consumer import Consumer
 from postroom.drivers import open_broker
 from postroom.stores.memory import MemoryStore
-from tests.brokers.test_health import broker
+from tests.support.broker_urls import broker
 from tests.support.clocks import ShiftedClock, either_way
 from tests.support.waiting import until
 

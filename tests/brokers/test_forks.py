@@ -1,8 +1,6 @@
 """Workers that are forked from one parent share neither leases nor connections."""
 
 import asyncio
-import multiprocessing
-from contextlib import contextmanager
 
 import pytest
 
@@ -13,40 +11,10 @@ from postroom.brokers.rabbitmq import RabbitmqBroker
 from postroom.brokers.redis import RedisBroker
 from postroom.stores.memory import MemoryStore
 from tests.brokers.redis.fixtures import TOPIC, forget
+from tests.support.forks import in_child, preloaded
 from tests.support.nats import sandbox
 
 pytestmark = pytest.mark.filterwarnings("ignore:.*multi-threaded.*:DeprecationWarning")
-
-
-def in_child(work):
-    """Run a coroutine function in a forked process, and return its result."""
-    context = multiprocessing.get_context("fork")
-    reader, writer = context.Pipe(duplex=False)
-    child = context.Process(target=lambda: writer.send(asyncio.run(work())))
-    child.start()
-    writer.close()
-    try:
-        assert reader.poll(30)
-        return reader.recv()
-    finally:
-        child.kill()
-        child.join()
-        reader.close()
-
-
-@contextmanager
-def preloaded(broker, state):
-    with asyncio.Runner() as runner:
-        if state != "created":
-            runner.run(broker.open())
-        if state == "used":
-            runner.run(broker.ping())
-        try:
-            yield
-            if state == "used":
-                runner.run(broker.ping())
-        finally:
-            runner.run(broker.close())
 
 
 def member_names(broker, topic, state):

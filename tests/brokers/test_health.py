@@ -3,48 +3,33 @@
 import asyncio
 from collections.abc import AsyncIterator, Callable, Iterator
 from contextlib import asynccontextmanager, contextmanager
-from datetime import timedelta
 from typing import Any
 from urllib.parse import urlsplit
 from uuid import uuid4
 
 import psycopg
 import pytest
-from _pytest.mark import ParameterSet
 
 from postroom import events
 from postroom.app import Postroom
 from postroom.broker import Builder
 from postroom.consumer import Consumer
 from postroom.lab.servers.proxy import Proxy
-from postroom.relay import RelayOptions
-from postroom.retry import Backoff
 from postroom.settings import Settings
 from postroom.stores.memory import MemoryStore
 from postroom.stores.postgresql import PostgresqlStore
 from tests.brokers.kafka.fixtures import make_topic
-from tests.brokers.redis.fixtures import forget
-from tests.support import nats, probing, rabbitmq
+from tests.support import probing
+from tests.support.broker_urls import BOTH, OPTIONS, SOON, broker
 from tests.support.kafka import OwnKafka
 from tests.support.postgresql import sandbox
 from tests.support.servers import (
     Server,
-    nats_servers,
     needed,
     postgresql_servers,
-    rabbitmq_servers,
-    redis_servers,
 )
 
-SOON = Backoff(initial=timedelta(milliseconds=20), maximum=timedelta(milliseconds=200))
-OPTIONS = RelayOptions(
-    lease=timedelta(seconds=6),
-    renewal=timedelta(seconds=1),
-    publish_timeout=timedelta(seconds=1),
-    poll=timedelta(milliseconds=100),
-    probe=SOON,
-)
-BOTH = ("route default", "consumer billing")
+__all__ = ["broker"]
 
 
 @contextmanager
@@ -75,39 +60,6 @@ async def consuming(postroom: Postroom, topic: str) -> AsyncIterator[None]:
     yield
     stop.set()
     await task
-
-
-SERVERS = {
-    "rabbitmq": needed(rabbitmq_servers(), "RabbitMQ"),
-    "nats": needed(nats_servers(), "NATS"),
-    "redis": needed(redis_servers()[:1], "Redis"),
-}
-
-
-@pytest.fixture(
-    params=[
-        pytest.param((name, *server.values), id=name, marks=server.marks)
-        for name, servers in SERVERS.items()
-        for server in servers
-        if isinstance(server, ParameterSet)
-    ]
-)
-async def broker(request: pytest.FixtureRequest) -> AsyncIterator[tuple[str, str]]:
-    """The address of a broker, with options by which it notices soon that nobody answers."""
-    kind, server = request.param
-    match kind:
-        case "rabbitmq":
-            with rabbitmq.sandbox(server.url) as vhost:
-                yield f"{vhost.url}?heartbeat=1s&connect_timeout=1s", "orders"
-        case "nats":
-            names = nats.sandbox(server.url)
-            options = f"stream={names.stream}&subjects={names.topic}&heartbeat=1s"
-            yield f"{server.url}?{options}&connect_timeout=1s", names.topic
-            await names.remove()
-        case _:
-            prefix = f"health-{uuid4().hex[:8]}"
-            yield f"{server.url}?prefix={prefix}&connect_timeout=1s", "orders"
-            forget(server.url, prefix)
 
 
 @pytest.mark.soak

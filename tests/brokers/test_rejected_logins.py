@@ -9,8 +9,8 @@ from botocore.exceptions import ClientError
 from postroom import Postroom, Settings
 from postroom.brokers.sqs.errors import of_request
 from postroom.consumer import Consumer
-from tests.brokers.nats.test_nats_guarded import own, running
-from tests.brokers.test_health import BOTH, OPTIONS, SOON
+from tests.brokers.nats.own_server import own, running
+from tests.support.broker_urls import BOTH, OPTIONS, SOON
 from tests.support.waiting import until
 
 __all__ = ["own"]

@@ -9,7 +9,7 @@ from postroom import Postroom, Route, Settings, events
 from postroom.operations import Operations
 from postroom.outboxes import Outboxes
 from tests.cli.conftest import empty_shop, postgresql  # noqa: F401
-from tests.integrations.test_django import Site
+from tests.support.django_site import Site
 from tests.support.waiting import until
 
 # ruff: noqa: F811

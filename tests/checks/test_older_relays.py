@@ -14,7 +14,7 @@ from postroom.operations.status.doctor import Checker
 from postroom.stores.memory import MemoryStore
 from postroom.testing.clock import ManualClock
 from tests.compat.recordings import releases_with
-from tests.compat.test_upgrade import old_source
+from tests.support.rolling_upgrade import old_source
 from tests.support.waiting import until
 
 __all__ = ["old_source"]

@@ -2,37 +2,17 @@
 
 import asyncio
 import signal
-import sqlite3
-from contextlib import closing
 from datetime import timedelta
 
 import pytest
 
 from postroom import Message, Postroom, Settings
-from postroom.connections import run, sqlite3_transactions
 from postroom.operations.changes.execute import Executor
 from postroom.operations.changes.watchers import RowWatcher
-from postroom.outcome import Dead, Retry
-from postroom.store import Kept
-from postroom.stores.sqlite import SqliteStore
-from tests.cli.test_cli_outboxes import discover, put, tenants
+from tests.support.audit_shop import AUDIT, PARKED, WAITING, keep, shop, sql
+from tests.support.tenants import discover, put, tenants
 
-__all__ = ["tenants"]
-
-PARKED, WAITING = Dead("broken", blocks=True), Retry(delay=timedelta(days=1), error="later")
-AUDIT = ("--consumer", "tenants:audit")
-
-
-def keep(database, outcome=PARKED, consumer="billing"):
-    message = Message(type="shop.order-placed", key="k", payload=b"{}")
-    with sqlite3_transactions(f"{database}.db")() as connection:
-        run(connection, SqliteStore(f"{database}.db").keep([Kept(consumer, message, outcome)]))
-    return message.id
-
-
-def sql(database, text="select state from postroom_outbox"):
-    with closing(sqlite3.connect(f"{database}.db")) as connection, connection:
-        return [value for (value,) in connection.execute(text)]
+__all__ = ["shop", "tenants"]
 
 
 def reject(group):
@@ -47,14 +27,6 @@ def reject(group):
                 await (await anext(deliveries)).reject("broken")
 
     asyncio.run(work())
-
-
-@pytest.fixture
-def shop(tenants):
-    """The consumer `audit` has a database that is none of the outboxes."""
-    (tenants.path / "audit.toml").write_text('store = "sqlite:///audit.db"')
-    assert tenants.cli("--config", "audit.toml", "init").code == 0
-    return tenants
 
 
 @pytest.mark.soak_except("discard --key k")

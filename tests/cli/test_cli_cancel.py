@@ -8,8 +8,8 @@ import pytest
 from postroom import Message
 from postroom.operations.changes import cancel
 from postroom.stores.sqlite import SqliteStore
-from tests.cli.test_cli_all_databases import AUDIT, keep, shop, sql
-from tests.cli.test_cli_outboxes import tenants
+from tests.support.audit_shop import AUDIT, keep, shop, sql
+from tests.support.tenants import tenants
 from tests.support.workers import attempt_at, record
 
 __all__ = ["shop", "tenants"]

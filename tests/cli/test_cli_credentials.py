@@ -8,7 +8,7 @@ from postroom import Consumer, Message, RetryPolicy, events
 from postroom._internal.redact import redacted, without_credentials
 from postroom.connections import sqlite3_transactions
 from tests.operations.conftest import system
-from tests.operations.test_dead_groups import subscribe
+from tests.support.dead_letters import subscribe
 from tests.support.waiting import until
 
 __all__ = ["system"]

@@ -9,7 +9,7 @@ from postroom import SyncOutbox
 from postroom.connections import sqlite3_transactions
 from postroom.stores.rows import digest
 from postroom.stores.sqlite import SqliteStore
-from tests.cli.test_cli_reconcile import CONSUMERS, SETTINGS
+from tests.support.reconciling import CONSUMERS, SETTINGS
 
 KEY = "ann@example.org"
 ERASE = ("erase", "--key", KEY, "mailing:shared")

@@ -1,7 +1,7 @@
 """`pause` and `resume` with tenants, and with a consumer that has its own database."""
 
-from tests.cli.test_cli_all_databases import AUDIT, keep, shop, sql
-from tests.cli.test_cli_outboxes import put, tenants
+from tests.support.audit_shop import AUDIT, keep, shop, sql
+from tests.support.tenants import put, tenants
 
 __all__ = ["shop", "tenants"]
 

@@ -10,26 +10,7 @@ from postroom import SyncOutbox
 from postroom.connections import sqlite3_transactions
 from postroom.stores.sqlite import SqliteStore
 from tests.cli.two_applications import apps  # noqa: F401
-
-SETTINGS = """
-broker = "sqlite:///broker.db"
-outboxes = { acme = "sqlite:///acme.db", zeta = "sqlite:///zeta.db" }
-routes = [{ name = "default", per_outbox = %s }]
-"""
-CONSUMERS = """
-from postroom import Consumer, TenantConsumer
-from postroom.connections import sqlite3_transactions
-from postroom.stores.sqlite import SqliteStore
-
-shared = Consumer("mail", begin=sqlite3_transactions("mail.db"), store=SqliteStore("mail.db"))
-own = TenantConsumer("mail", begin_for=lambda name: sqlite3_transactions(f"{name}.db"))
-handled = []
-
-@shared.on("order")
-@own.on("order")
-def handle(message, context):
-    handled.append((context.tenant, message.topic, message.id))
-"""
+from tests.support.reconciling import CONSUMERS, SETTINGS
 
 
 @pytest.mark.soak_cases("shared")

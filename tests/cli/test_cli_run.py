@@ -12,7 +12,7 @@ import pytest
 from postroom import Message
 from tests.cli.service import service
 from tests.cli.shop import CONFIG
-from tests.cli.test_cli_outboxes import TENANTS, discover, put, tenants
+from tests.support.tenants import TENANTS, discover, put, tenants
 
 __all__ = ["tenants"]
 

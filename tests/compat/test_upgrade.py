@@ -1,25 +1,20 @@
 """A rolling upgrade with a schema change, while messages and tasks flow through both releases."""
 
 import asyncio
-import os
-import subprocess
-import sys
-from contextlib import ExitStack, asynccontextmanager, closing
-from itertools import cycle, islice, permutations
-from pathlib import Path
+from contextlib import ExitStack, closing
+from itertools import cycle, islice
 
 import psycopg
 import pytest
 
 from postroom import Postroom, Settings
 from tests.compat import data, partitions
-from tests.compat.future import add_future_migrations
-from tests.compat.instance import execute, shipping, transactions
+from tests.compat.instance import execute, shipping
 from tests.compat.recordings import load, releases_with
 from tests.compat.task_traffic import FAILING_EVERY, Tasks
 from tests.support import mysql
 from tests.support.postgresql import database
-from tests.support.releases import unpack_source
+from tests.support.rolling_upgrade import ROOT, WITH_TASKS, Deployment, old_source
 from tests.support.servers import (
     mysql_servers,
     nats_servers,
@@ -30,13 +25,12 @@ from tests.support.servers import (
 )
 from tests.support.waiting import until
 
+__all__ = ["old_source"]
+
 pytestmark = pytest.mark.soak
 
-ROOT = Path(__file__).parents[2]
-INSTANCE = [sys.executable, "-m", "tests.compat.instance"]
 BUILDING = "select from pg_index where not indisvalid"
 OLDEST, *_, NEWEST = releases_with("api.json")
-WITH_TASKS = releases_with("sqlite-calls.sql")
 
 
 def each_release_and_server(releases, servers):
@@ -47,99 +41,6 @@ def each_release_and_server(releases, servers):
         for release, server in islice(pairs, max(len(releases), len(servers)))
     ]
     return pytest.mark.parametrize(("release", "server"), cases)
-
-
-@pytest.fixture
-def old_source(release, tmp_path):
-    """The code of a release, from git."""
-    return unpack_source(release.name, tmp_path)
-
-
-class Deployment:
-    def __init__(self, store, folder, broker=None, *, release=None):
-        """The instances also use tasks if the `release` that is upgraded has them."""
-        self.has_tasks = release in WITH_TASKS
-        self.has_debounce = release in releases_with("sqlite-debounces.sql")
-        self.store, self.broker = store, broker or f"sqlite:///{folder}/broker.db"
-        self.folder, self.begin, self.running = folder, transactions(store), {}
-        serial = "integer" if store.startswith("sqlite") else "serial"
-        self.rows("create table placed (customer text, number integer)")
-        self.rows(
-            f"create table effect (n {serial} primary key, customer text, number integer, "
-            "handler text)"
-        )
-        self.rows(
-            f"create table task_effect (n {serial} primary key, kind text, customer text, "
-            "number integer, handler text)"
-        )
-
-    def rows(self, sql):
-        for name, process in self.running.items():
-            assert process.poll() is None, (self.folder / f"{name}.log").read_text()
-        with self.begin() as connection:
-            return execute(connection, sql)
-
-    async def start(self, name, source, *variants):
-        if self.has_tasks:
-            variants = (*variants, "tasks")
-        if self.has_debounce:
-            variants = (*variants, "debounce")
-        with (self.folder / f"{name}.log").open("w") as log:
-            self.running[name] = subprocess.Popen(  # noqa: ASYNC220
-                [*INSTANCE, name, self.store, self.broker, *variants],
-                env=os.environ | {"PYTHONPATH": os.pathsep.join([str(source), str(ROOT)])},
-                stdin=subprocess.PIPE,
-                stderr=log,
-            )
-        await self.flows(name)
-
-    async def stop(self, name):
-        process = self.running.pop(name)
-        await asyncio.to_thread(process.communicate, timeout=60)
-        assert (process.returncode, (self.folder / f"{name}.log").read_text()) == (0, "")
-
-    async def flows(self, name):
-        """Return once messages that this instance writes from now on have taken effect."""
-        last = f"select coalesce(max(number), 0) from {{}} where customer like '{name}-%'"  # noqa: S608
-        ((placed,),) = self.rows(last.format("placed"))
-        await until(lambda: self.rows(last.format("effect"))[0][0] > placed + 3)
-        if self.has_tasks:
-            calls = last.format("task_effect") + " and kind = 'call'"
-            await until(lambda: self.rows(calls)[0][0] > placed + 3)
-
-    async def ticks(self, name):
-        """Return once this instance, which must be the only one, has put and run a tick."""
-        if not self.has_tasks:
-            return
-        ((due_before,),) = self.rows("select covered_until from postroom_schedule")
-        later = f"number > {due_before // 1_000_000} and handler = '{name}'"
-        ticks = f"select n from task_effect where kind = 'tick' and {later}"  # noqa: S608
-        await until(lambda: self.rows(ticks))
-
-    async def exchanges_tasks(self, *names):
-        """Return once each of two instances has run calls and hooks of the other's orders."""
-        if not self.has_tasks:
-            return
-        wanted = {(kind, *pair) for kind in ("call", "hook") for pair in permutations(names)}
-
-        def exchanged():
-            rows = self.rows("select distinct kind, customer, handler from task_effect")
-            return {(kind, key.partition("-")[0], handler) for kind, key, handler in rows}
-
-        await until(lambda: wanted <= exchanged())
-
-    def close(self):
-        for process in self.running.values():
-            process.kill()
-            process.communicate()
-        self.begin.close()
-
-    @asynccontextmanager
-    async def newer(self):
-        postroom = Postroom(Settings(store=self.store, broker=self.broker))
-        names = add_future_migrations(postroom.store)
-        async with postroom:
-            yield postroom, names
 
 
 async def roll_out(deployment, postroom, old_source):

@@ -1,21 +1,11 @@
 """A message shares the fate of the caller's transaction, over every kind of connection."""
 
-import sqlite3
 from contextlib import suppress
-from dataclasses import dataclass
-from importlib import import_module
-from importlib.util import find_spec
 from typing import Any
 
-import asyncmy
-import asyncpg
-import psycopg
-import psycopg2
-import pymysql
 import pytest
-from sqlalchemy.exc import IntegrityError
 
-from postroom import Inbox, Message, message
+from postroom import Inbox, Message
 from postroom.errors import InvalidMessage, MessageTooLarge, NoTransaction, PutRefused
 from postroom.statement import Statement
 from postroom.stores.sqlite import SqliteStore
@@ -24,38 +14,15 @@ from tests.connections.client_groups import (
     second_client_group,
     third_client_group,
 )
+from tests.support.orders import DUPLICATE, Changed, OrderPlaced
 
 ORDER = "insert into orders (id) values (:id)"
-
-
-DUPLICATE = (
-    sqlite3.IntegrityError,
-    asyncpg.UniqueViolationError,
-    psycopg.IntegrityError,
-    psycopg2.IntegrityError,
-    pymysql.IntegrityError,
-    import_module("MySQLdb" if find_spec("MySQLdb") else "pymysql").IntegrityError,
-    asyncmy.errors.IntegrityError,
-    IntegrityError,
-)
 
 
 @pytest.fixture
 def watcher(shop: Any) -> Any:
     """Watch the database of the caller's kind."""
     return shop.watcher
-
-
-@message("shop.order-placed", key="order_id")
-@dataclass
-class OrderPlaced:
-    """What the shop announces."""
-
-    order_id: str
-
-
-class Changed(Exception):
-    """The caller changed its mind."""
 
 
 async def test_commit_keeps_the_order_and_its_message(shop: Any, watcher: Any) -> None:

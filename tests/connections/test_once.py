@@ -18,8 +18,7 @@ from postroom.errors import NoTransaction
 from postroom.stores.memory import MemoryStore
 from postroom.stores.sqlite import SqliteStore
 from tests.connections.client_groups import first_client_group, third_client_group
-from tests.connections.test_joining import DUPLICATE
-from tests.connections.test_sqlalchemy import Order
+from tests.support.orders import DUPLICATE, Order
 
 OPENS = (
     r"open one first: "

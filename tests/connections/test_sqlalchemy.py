@@ -16,10 +16,7 @@ from sqlalchemy.ext.asyncio import (
     create_async_engine,
 )
 from sqlalchemy.orm import (
-    DeclarativeBase,
-    Mapped,
     Session,
-    mapped_column,
     scoped_session,
     sessionmaker,
 )
@@ -29,17 +26,7 @@ from postroom.connections import outage
 from postroom.connections.sqlalchemy import begin_immediately
 from postroom.errors import NoTransaction, PutRefused
 from postroom.stores.sqlite import SqliteStore
-
-
-class Model(DeclarativeBase):
-    """The root of the shop's tables."""
-
-
-class Order(Model):
-    """What the shop stores."""
-
-    __tablename__ = "orders"
-    id: Mapped[str] = mapped_column(primary_key=True)
+from tests.support.orders import Order
 
 
 @message("shop.order-placed", key="order_id")

@@ -7,7 +7,7 @@ import pytest
 from postroom import Message
 from postroom.errors import SchemaMismatch
 from tests.connections.client_groups import first_client_group, second_client_group
-from tests.connections.test_joining import DUPLICATE, Changed, OrderPlaced
+from tests.support.orders import DUPLICATE, Changed, OrderPlaced
 
 
 async def test_only_the_first_put_that_stays_is_written(shop):

@@ -9,6 +9,12 @@ from postroom.connections import mysql_transactions
 from tests.connections.mysql import mysql_place, result
 from tests.consumer.postgresql import PostgresqlBilling
 
+KINDS = (
+    *("pymysql", "mysqldb", "async asyncmy", "async aiomysql"),
+    *("connection pymysql", "session mysqldb", "async connection aiomysql"),
+    "async session asyncmy",
+)
+
 
 @asynccontextmanager
 async def mysql_billing(kind, server):

@@ -32,6 +32,16 @@ TABLES = (
 )
 SIZE = 8
 """Connections of a pool."""
+SESSION_STATE = """
+select pg_backend_pid(), current_setting('work_mem'), current_setting('transaction_read_only'),
+    (select count(*) from pg_locks where locktype = 'advisory' and pid = pg_backend_pid()),
+    (select count(*) from pg_listening_channels()),
+    (select count(*) from pg_cursors where is_holdable)
+"""
+CHANGE_SESSION = """
+set work_mem = '77MB'; select pg_advisory_lock(pg_backend_pid()); listen news;
+declare leftover cursor with hold for select 1
+"""
 
 
 class PostgresqlBilling(Billing):

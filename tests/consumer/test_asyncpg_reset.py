@@ -17,20 +17,10 @@ from postroom.consumer.attempts.request import Attempt
 from postroom.consumer.attempts.shared import SharedParts
 from postroom.consumer.result import Result
 from tests.connections.turns import counting
+from tests.consumer.postgresql import CHANGE_SESSION, SESSION_STATE
 from tests.stores.pgbouncer import pooled
 from tests.support.postgresql import sandbox
 from tests.support.servers import needed, postgresql_servers
-
-SESSION_STATE = """
-select pg_backend_pid(), current_setting('work_mem'), current_setting('transaction_read_only'),
-    (select count(*) from pg_locks where locktype = 'advisory' and pid = pg_backend_pid()),
-    (select count(*) from pg_listening_channels()),
-    (select count(*) from pg_cursors where is_holdable)
-"""
-CHANGE_SESSION = """
-set work_mem = '77MB'; select pg_advisory_lock(pg_backend_pid()); listen news;
-declare leftover cursor with hold for select 1
-"""
 
 
 @pytest.fixture(params=needed(postgresql_servers(), "PostgreSQL", all_versions=True))

@@ -21,8 +21,9 @@ from postroom.connections import sqlalchemy_sessions as sessions
 from postroom.consumer.attempts.classification import FailureClassifier
 from postroom.retry import Backoff, RetryPolicy
 from postroom.store import Kept
-from tests.consumer.test_asyncpg_reset import CHANGE_SESSION, SESSION_STATE
+from tests.consumer.postgresql import CHANGE_SESSION, SESSION_STATE
 from tests.stores.pgbouncer import pooled
+from tests.support.consuming import record_calls
 from tests.support.postgresql import reused_sandbox
 from tests.support.servers import needed, postgresql_servers
 from tests.support.waiting import until
@@ -153,18 +154,6 @@ class Worker:
         self.events.append(event)
         if isinstance(event, events.Committed):
             self.on_commit()
-
-
-def record_calls(monkeypatch, cls, name):
-    """Return a list that receives the arguments of each call of the method."""
-    method, calls = getattr(cls, name), []
-
-    def record(*arguments):
-        calls.append(arguments)
-        return method(*arguments)
-
-    monkeypatch.setattr(cls, name, record)
-    return calls
 
 
 @pytest.fixture(params=needed(postgresql_servers(), "PostgreSQL"))

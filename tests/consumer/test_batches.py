@@ -30,7 +30,7 @@ from tests.consumer.conftest import (
     numbers,
 )
 from tests.consumer.postgresql import BEGUN_ANEW, KINDS, postgresql_billing
-from tests.consumer.test_stored import QUICK
+from tests.support.consuming import QUICK
 from tests.support.servers import Server, needed, postgresql_servers
 
 CUSTOMERS = 20

@@ -19,9 +19,9 @@ from postroom.operations import Operations
 from postroom.store import Kept
 from postroom.stores.sqlite import SqliteStore
 from tests.consumer.conftest import OrderPlaced
+from tests.consumer.mysql import mysql_billing
 from tests.consumer.postgresql import SERVERS, postgresql_billing
-from tests.consumer.test_mysql import mysql_billing
-from tests.consumer.test_stored import QUICK
+from tests.support.consuming import QUICK
 from tests.support.mysql import connect_arguments
 from tests.support.servers import mysql_servers, needed
 

@@ -21,10 +21,10 @@ from postroom.stores.memory import MemoryStore
 from postroom.testing.harness import Harness
 from tests.connections.mysql import on_servers
 from tests.consumer.conftest import SHORT, Invoiced, OrderPlaced, _message
+from tests.consumer.mysql import KINDS, mysql_billing
 from tests.consumer.postgresql import SERVERS, postgresql_billing
-from tests.consumer.test_backlog_connections import record_calls
-from tests.consumer.test_inbox_worker import Gate, drained, orders, running, store
-from tests.consumer.test_mysql import KINDS, mysql_billing
+from tests.support.consuming import errors, invoices, record_calls
+from tests.support.stored_messages import Gate, drained, orders, running, store
 from tests.support.waiting import until
 
 
@@ -48,14 +48,6 @@ def caller(billing, handler=None, **options):
     consumer = Consumer("billing", store=billing.store, **defaults | options)
     consumer.on(OrderPlaced, transaction=False)(handler or invoice)
     return consumer
-
-
-async def invoices(billing):
-    return [row.message for row in await billing.store.find(Query(route="default"), limit=999)]
-
-
-def errors(billing):
-    return [event.error for event in billing.events if isinstance(event, events.HandlerFailed)]
 
 
 async def check_retry_and_duplicate(billing, *, awaited):

@@ -11,7 +11,7 @@ from postroom._internal.combinations import warn_once
 from postroom.operations import Operations, Selection
 from tests.consumer.conftest import OrderPlaced
 from tests.consumer.postgresql import SERVERS, postgresql_billing
-from tests.consumer.test_hung_handlers import FAST, Hang, busy_workers, running
+from tests.support.hung_handlers import FAST, Hang, busy_workers, running
 from tests.support.waiting import until
 
 pytestmark = pytest.mark.parametrize("server", SERVERS[:1])

@@ -11,7 +11,7 @@ from typing import Any
 import pytest
 import sqlalchemy as sa
 from sqlalchemy.ext.asyncio import async_sessionmaker, create_async_engine
-from sqlalchemy.orm import DeclarativeBase, Mapped, mapped_column, sessionmaker
+from sqlalchemy.orm import sessionmaker
 
 from postroom import Consumer, Message, Relay, SyncOutbox, message
 from postroom.brokers.sqlite import EmbeddedBroker
@@ -23,6 +23,7 @@ from postroom.integrations.sqlalchemy import SessionOutbox
 from postroom.message import new_id
 from postroom.store import Query
 from postroom.stores.sqlite import SqliteStore
+from tests.support.parcels import Model, Parcel, Shipped
 
 TRACE = {
     "traceparent": "00-4bf92f3577b34da6a3ce929d0e0e4736-00f067aa0ba902b7-01",
@@ -44,34 +45,6 @@ class Invoiced:
     """What the first handler puts."""
 
     order: str
-
-
-@message("shop.shipped", key="order")
-@dataclass(frozen=True)
-class Shipped:
-    """What the second handler puts, in ways that know nothing of its context."""
-
-    order: str
-    way: str
-
-
-class Model(DeclarativeBase):
-    """The root of the tables."""
-
-
-class Parcel(Model):
-    """An object that records an event."""
-
-    __tablename__ = "parcels"
-    order: Mapped[str] = mapped_column(primary_key=True)
-
-    def pull_events(self) -> list[object]:
-        """Return what has happened, once."""
-        happened: list[object] = (
-            [] if getattr(self, "told", False) else [Shipped(self.order, "recorded")]
-        )
-        self.told = True
-        return happened
 
 
 @dataclass

@@ -20,8 +20,8 @@ from postroom.message import Message
 from postroom.statement import Statement
 from tests.consumer.conftest import Billing, OrderPlaced, _message, numbers
 from tests.consumer.postgresql import BEGUN_ANEW, KINDS, SERVERS, postgresql_billing
-from tests.consumer.test_hung_handlers import FAST
-from tests.consumer.test_stored import QUICK
+from tests.support.consuming import QUICK
+from tests.support.hung_handlers import FAST
 from tests.support.servers import Server, needed, postgresql_servers
 from tests.support.waiting import until
 

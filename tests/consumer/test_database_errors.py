@@ -10,7 +10,7 @@ from postroom import Backoff, events
 from postroom.observe.health import Health
 from tests.consumer.conftest import OrderPlaced
 from tests.consumer.postgresql import KINDS, SERVERS, postgresql_billing
-from tests.consumer.test_hung_handlers import FAST, running
+from tests.support.hung_handlers import FAST, running
 from tests.support.postgresql import database
 from tests.support.servers import Server
 from tests.support.waiting import until

@@ -18,10 +18,13 @@ from postroom.message import State, made_at
 from postroom.store import Addressed, Query
 from postroom.webhooks import WebhookSender
 from tests.consumer.conftest import Invoiced, OrderPlaced, _message, billing_on
-from tests.consumer.test_chains import Model, Parcel
-from tests.consumer.test_inbox_worker import orders, running
-from tests.consumer.test_without_inbox import billing, without_inbox  # noqa: F401
+from tests.support.parcels import Model, Parcel
+from tests.support.stored_messages import orders, running
 from tests.support.waiting import until
+from tests.support.without_inbox import (
+    billing,  # noqa: F401
+    without_inbox,
+)
 
 
 @pytest.fixture

@@ -8,7 +8,7 @@ from psycopg import errors
 from postroom.consumer.failures import inbox_error
 from postroom.errors import SchemaMismatch
 from tests.operations.conftest import system
-from tests.operations.test_dead_groups import named
+from tests.support.dead_letters import named
 
 __all__ = ["system"]
 

@@ -12,7 +12,6 @@ import pydantic
 import pytest
 
 from postroom import (
-    Consumer,
     Desk,
     IgnoreStale,
     Message,
@@ -23,7 +22,6 @@ from postroom import (
     Route,
     Settings,
     Source,
-    State,
     events,
     ids,
     message,
@@ -32,7 +30,6 @@ from postroom._internal.patterns import matches_pattern
 from postroom.broker import Sample
 from postroom.brokers.kafka.mapping import with_timestamp
 from postroom.codecs.decoding import TEXT_FIELDS
-from postroom.connections import sqlite3_transactions
 from postroom.consumer import Result
 from postroom.consumer.receiving.identifier import Identifier
 from postroom.consumer.receiving.identity import identity_error
@@ -44,9 +41,8 @@ from postroom.testing.delivering import deliver
 from postroom.testing.handler_check import check_handler_async
 from tests.consumer.conftest import SHORT, numbers
 from tests.consumer.postgresql import SERVERS, postgresql_billing
+from tests.support.foreign_messages import DEAD, MODES, bare_consumer, until, warnings
 
-MODES = ["direct", "store-first", "broker"]
-DEAD = Query(states=[State.DEAD])
 RULES = {"ids": ids.body("eventId"), "type_from": ids.header("kind")}
 KEYED = {"key_from": ids.body("orderNumber"), "version_from": ids.body("step")}
 
@@ -70,17 +66,6 @@ def foreign(kind, order, step, **fields):
     return Message(id="", type="orders", topic="orders", payload=payload, headers={"kind": kind})
 
 
-def bare_consumer(billing, **options):
-    return Consumer(
-        "billing",
-        begin=sqlite3_transactions(billing.path),
-        store=billing.store,
-        retry=SHORT,
-        observers=[billing.events.append],
-        **{"source": Source(topics=["orders"]), **options},
-    )
-
-
 def consumer_of(billing, **options):
     consumer = bare_consumer(billing, **options)
 
@@ -91,14 +76,6 @@ def consumer_of(billing, **options):
         billing.invoke(event, context)
 
     return consumer
-
-
-def until(billing, kind, count):
-    return lambda: billing.count(kind) >= count
-
-
-def warnings(billing):
-    return [event.problem for event in billing.events if isinstance(event, events.Warned)]
 
 
 def identify(consumer, received, warn=lambda *_: None, **fields):

@@ -14,7 +14,7 @@ from postroom import Backoff, Consumer, Postroom, RetryPolicy, events
 from postroom.connections import aiosqlite_transactions, sqlite3_transactions
 from postroom.errors import InvalidMessage
 from tests.consumer.conftest import Invoiced, OrderPlaced
-from tests.consumer.test_calls import errors, invoices
+from tests.support.consuming import errors, invoices
 
 INVOICE = Invoiced("ann", 1)
 WRITES = {

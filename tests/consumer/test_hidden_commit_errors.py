@@ -17,7 +17,7 @@ from postroom.connections.detect import raises_commit_errors
 from postroom.errors import StoreUnavailable
 from tests.consumer.conftest import OrderPlaced
 from tests.consumer.postgresql import KINDS, SERVERS
-from tests.consumer.test_stored import QUICK
+from tests.support.consuming import QUICK
 from tests.support.postgresql import sandbox
 
 

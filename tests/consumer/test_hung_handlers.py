@@ -3,7 +3,7 @@
 import asyncio
 import re
 import threading
-from contextlib import asynccontextmanager, suppress
+from contextlib import suppress
 from dataclasses import replace
 from datetime import timedelta
 
@@ -20,11 +20,10 @@ from postroom.statement import Statement
 from tests.consumer.conftest import SHORT, OrderPlaced, _message, numbers
 from tests.consumer.postgresql import KINDS, SERVERS, postgresql_billing, ran
 from tests.support import servers
+from tests.support.hung_handlers import FAST, Hang, busy_workers, running
 from tests.support.waiting import until
 from tests.system.matrix.brokers import place
 
-LEASE = timedelta(seconds=2)
-FAST = {"lease": LEASE, "poll": timedelta(milliseconds=50)}
 SLEEP = Statement("select pg_sleep(600)", [{}])
 ENDLESS = Statement(
     "with recursive n(i) as (select 1 union all select i + 1 from n) select count(*) from n", [{}]
@@ -41,38 +40,6 @@ BROKERS = [
     }.items()
     for one in servers.needed(found[:1], kind)
 ]
-
-
-@asynccontextmanager
-async def running(consumer, broker):
-    stop = asyncio.Event()
-    task = asyncio.create_task(consumer.run(broker, stop))
-    try:
-        yield task
-    except BaseException:
-        task.cancel()
-        await asyncio.wait((task,), timeout=10)
-        raise
-    stop.set()
-    await task
-
-
-class Hang:
-    """Makes the first call for ann's order 0 wait until it is released."""
-
-    def __init__(self, then=None):
-        self.began, self.release, self.then = asyncio.Event(), asyncio.Event(), then
-
-    async def __call__(self, order, _context):
-        if (order.customer, order.number) == ("ann", 0) and not self.began.is_set():
-            self.began.set()
-            await self.release.wait()
-            if self.then is not None:
-                raise self.then
-
-
-async def busy_workers(store):
-    return [worker for worker in await store.workers() if worker.running]
 
 
 def beside_ann():

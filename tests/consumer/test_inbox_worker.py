@@ -2,48 +2,34 @@
 
 import asyncio
 from collections import Counter
-from contextlib import asynccontextmanager
-from dataclasses import replace
 from datetime import UTC, datetime, timedelta
 
 import pytest
 
 from postroom import events
-from postroom.connections import run
 from postroom.consumer import Consumer
 from postroom.consumer.stored import reading
 from postroom.errors import StoreUnavailable
 from postroom.lane import lane_of
-from postroom.store import Addressed, inbox_route
 from postroom.stores.postgresql import settling
-from tests.consumer.conftest import OrderPlaced, _message, numbers
-from tests.consumer.postgresql import SERVERS, postgresql_billing
+from tests.consumer.conftest import OrderPlaced, numbers
+from tests.support.stored_messages import (
+    ROUTE,
+    Gate,
+    assert_in_order,
+    billing,
+    drained,
+    orders,
+    running,
+    store,
+    write,
+)
 from tests.support.waiting import until
 
-ROUTE = inbox_route("billing")
+__all__ = ["billing"]
+
 NEIGHBOUR = next(key for key in map(str, range(999)) if lane_of(key, "") == lane_of("key-0", ""))
 SHORT_LEASE = timedelta(seconds=1)
-
-
-@pytest.fixture(params=SERVERS[:1])
-async def billing(request):
-    async with postgresql_billing("async asyncpg", request.param) as billing:
-        yield billing
-
-
-def orders(count, keys):
-    return [OrderPlaced(f"key-{number % keys}", number) for number in range(count)]
-
-
-def write(billing, statement):
-    with billing.place.watcher.transaction():
-        run(billing.place.watcher, statement)
-
-
-def store(billing, orders, **changes):
-    messages = [replace(_message(order), **changes) for order in orders]
-    write(billing, billing.store.insert([Addressed(ROUTE, message) for message in messages]))
-    return [message.id for message in messages]
 
 
 def counted(billing):
@@ -51,47 +37,10 @@ def counted(billing):
     return {message_id for (message_id,) in billing.query(sql)}
 
 
-@asynccontextmanager
-async def running(billing, consumer=None, **options):
-    consumer = consumer or billing.consumer(**{"mode": "direct", "broker": None, **options})
-    stop = asyncio.Event()
-    task = asyncio.create_task(consumer.run(consumer.broker and billing.broker, stop))
-    try:
-        yield stop
-        stop.set()
-        await task
-    finally:
-        task.cancel()
-        await asyncio.wait((task,))
-
-
-async def drained(billing):
-    await until(lambda: not billing.stored())
-
-
 async def lease_and_die(billing):
     lease = timedelta(milliseconds=1)
     await billing.store.lease("dead", routes={ROUTE: True}, lease=lease, renewal=lease)
     billing.query("update postroom_relay set seen_at = 0, suspected_at = 0")
-
-
-def assert_in_order(billing, orders):
-    expected = sorted((order.customer, order.number) for order in orders)
-    assert sorted(billing.effects(), key=lambda effect: effect[0]) == expected
-
-
-class Gate:
-    """Blocks the handlers of these orders, or of all, until it is opened."""
-
-    def __init__(self, billing, *blocked):
-        self.started, self._blocked, self._opened = [], blocked, asyncio.Event()
-        self.open = self._opened.set
-        billing.invoke = self._wait
-
-    async def _wait(self, order, _context):
-        self.started.append(order.number)
-        if not self._blocked or order.number in self._blocked:
-            await self._opened.wait()
 
 
 @pytest.mark.soak_cases("fresh")

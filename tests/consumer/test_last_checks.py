@@ -18,7 +18,7 @@ from postroom.consumer.transactions.database import ConsumerDatabase
 from postroom.errors import StoreUnavailable
 from postroom.store import Kept, Pause
 from tests.consumer.conftest import _message, numbers
-from tests.consumer.test_inbox_worker import ROUTE, billing, drained, orders, running, store
+from tests.support.stored_messages import ROUTE, billing, drained, orders, running, store
 from tests.support.waiting import until
 
 # ruff: noqa: F401, F811

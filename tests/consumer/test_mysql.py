@@ -18,16 +18,10 @@ from postroom.errors import HandlerTimeout, StoreUnavailable
 from postroom.statement import Statement
 from tests.connections.mysql import lose_deadlock, on_servers, result
 from tests.consumer.conftest import OrderPlaced, _message, numbers
-from tests.consumer.mysql import mysql_billing
+from tests.consumer.mysql import KINDS, mysql_billing
 from tests.support.mysql import connect_arguments, query
 from tests.support.servers import mysql_servers, needed
 from tests.support.waiting import until
-
-KINDS = (
-    *("pymysql", "mysqldb", "async asyncmy", "async aiomysql"),
-    *("connection pymysql", "session mysqldb", "async connection aiomysql"),
-    "async session asyncmy",
-)
 
 
 @pytest.fixture(params=on_servers(KINDS, ("mysqldb", "async session asyncmy")))

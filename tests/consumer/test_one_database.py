@@ -11,7 +11,7 @@ from postroom.outbox import SyncOutbox
 from postroom.route import Route, Routes
 from postroom.store import Query
 from tests.consumer.conftest import Billing, OrderPlaced, numbers
-from tests.consumer.test_stored import QUICK
+from tests.support.consuming import QUICK
 
 ROUTES = Routes([Route(name="here", types=("shop.*",), consumers=("billing", "mail"))])
 

@@ -18,10 +18,10 @@ import pytest
 from postroom import events
 from postroom.brokers.sqlite import EmbeddedBroker
 from postroom.connections import sqlite3_transactions
-from postroom.errors import BrokerUnavailable, SchemaMismatch, StoreUnavailable
-from postroom.message import Message
+from postroom.errors import SchemaMismatch, StoreUnavailable
 from postroom.retry import Backoff
 from tests.consumer.conftest import Billing, OrderPlaced, _message
+from tests.support.consuming import FlakyDelivery
 
 
 async def test_a_locked_database_pauses_the_consumer_and_spends_no_attempt(
@@ -337,40 +337,3 @@ async def _child(directory: Path, moment: str, count: int) -> int:
         sys.executable, "-c", CHILD, *arguments, stdout=subprocess.DEVNULL, env=dict(os.environ)
     )
     return await asyncio.wait_for(process.wait(), 40)
-
-
-class FlakyDelivery:
-    """A delivery whose broker hears only some answers."""
-
-    def __init__(
-        self, message: Message, *, attempt: int | None = 1, hears: tuple[str, ...] = ()
-    ) -> None:
-        self.message = message
-        self.attempt = attempt
-        self.redelivered = False
-        self.native_id = None
-        self.hears = hears
-        self.heard: list[str] = []
-
-    def _hear(self, what: str) -> None:
-        if what not in self.hears:
-            raise BrokerUnavailable("gone")
-        self.heard.append(what)
-
-    async def ack(self) -> None:
-        """Acknowledge."""
-        self._hear("ack")
-
-    async def retry(self, delay: object, reason: str) -> None:
-        """Ask for it again."""
-        del delay, reason
-        self._hear("retry")
-
-    async def release(self) -> None:
-        """Give it back."""
-        self._hear("release")
-
-    async def reject(self, reason: str) -> None:
-        """Dead-letter it."""
-        del reason
-        self._hear("reject")

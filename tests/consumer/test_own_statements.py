@@ -15,10 +15,10 @@ from postroom.observe.health import Health
 from postroom.statement import Statement
 from postroom.store import Kept
 from tests.consumer.conftest import SHORT, OrderPlaced, _message, numbers
+from tests.consumer.mysql import KINDS as MYSQL_KINDS
+from tests.consumer.mysql import mysql_billing
 from tests.consumer.postgresql import KINDS, SERVERS, postgresql_billing
-from tests.consumer.test_mysql import KINDS as MYSQL_KINDS
-from tests.consumer.test_mysql import mysql_billing
-from tests.consumer.test_stored import QUICK, failing
+from tests.support.consuming import QUICK, failing
 from tests.support.mysql import connect_arguments
 from tests.support.servers import mysql_servers, needed
 from tests.support.waiting import until

@@ -10,7 +10,7 @@ from postroom.consumer.rate_limit import RateLimiter
 from postroom.errors import SettingsError, StoreError
 from postroom.stores.memory import MemoryStore
 from postroom.stores.token_bucket import reserve
-from tests.consumer.test_inbox_worker import assert_in_order, orders, running
+from tests.support.stored_messages import assert_in_order, orders, running
 from tests.support.waiting import until
 from tests.sweep.loop import LoopClock, virtual_time
 

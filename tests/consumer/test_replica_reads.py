@@ -14,8 +14,8 @@ from postroom.consumer.transactions.server_fence import _TRUST_SECONDS
 from postroom.outcome import Retry
 from postroom.store import Kept
 from tests.consumer.conftest import OrderPlaced, _message
+from tests.consumer.mysql import mysql_billing
 from tests.consumer.postgresql import postgresql_billing
-from tests.consumer.test_mysql import mysql_billing
 from tests.support.servers import mysql_servers, needed, postgresql_servers
 from tests.support.waiting import until
 

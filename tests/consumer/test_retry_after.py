@@ -8,7 +8,7 @@ import pytest
 
 from postroom import Backoff, Query, RetryAfter, RetryPolicy, State, events
 from tests.consumer.conftest import OrderPlaced, numbers
-from tests.consumer.test_inbox_worker import orders, running
+from tests.support.stored_messages import orders, running
 from tests.support.waiting import until
 
 

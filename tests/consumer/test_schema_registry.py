@@ -22,8 +22,8 @@ from postroom.errors import CodecUnavailable, InvalidMessage, Undecodable
 from postroom.integrations.sqlalchemy import SessionOutbox
 from postroom.store import Kept
 from tests.consumer.conftest import SHORT, OrderPlaced
-from tests.consumer.test_foreign_identity import DEAD, MODES, bare_consumer, until, warnings
 from tests.support.avro_orders import ORDER, order_class
+from tests.support.foreign_messages import DEAD, MODES, bare_consumer, until, warnings
 
 
 def as_received(sent):

@@ -12,8 +12,8 @@ from postroom.consumer.attempts.calls import Calls
 from postroom.consumer.handlers import Handlers
 from postroom.consumer.transactions.shared_steps import SharedStep
 from tests.consumer.conftest import OrderPlaced, billing_on
-from tests.consumer.test_inbox_worker import orders
-from tests.consumer.test_without_inbox import billing  # noqa: F401 - a fixture
+from tests.support.stored_messages import orders
+from tests.support.without_inbox import billing  # noqa: F401 - a fixture
 
 
 @pytest.mark.soak_except("billing0")

@@ -1,7 +1,6 @@
 """What a consumer cannot finish now waits in its inbox, in order, and is visible there."""
 
 import asyncio
-from collections.abc import Callable
 from dataclasses import replace
 from datetime import timedelta
 from types import SimpleNamespace
@@ -17,33 +16,12 @@ from postroom.consumer.receiving.ack import Acknowledger
 from postroom.consumer.receiving.delivery import StoreFirstWriter
 from postroom.consumer.transactions.database import ConsumerDatabase
 from postroom.errors import DeliveryLost, StoreUnavailable
-from postroom.message import Entry, State
+from postroom.message import State
 from postroom.retry import Backoff, RetryPolicy
 from postroom.store import Query
 from tests.consumer.conftest import Billing, OrderPlaced, _message, numbers
+from tests.support.consuming import QUICK, Invoked, failing, rows
 from tests.support.waiting import until
-
-QUICK: dict[str, Any] = {"lease": timedelta(seconds=5), "poll": timedelta(milliseconds=20)}
-
-
-Invoked = Callable[[OrderPlaced, Any], None]
-
-
-def failing(times: int, customer: str = "ann", number: int = 1) -> Invoked:
-    """Return what lets one order fail so many times."""
-    left = [times]
-
-    def fail(order: OrderPlaced, _context: Any) -> None:
-        if (order.customer, order.number) == (customer, number) and left[0]:
-            left[0] -= 1
-            raise ValueError(f"not yet: {left[0]}")
-
-    return fail
-
-
-async def rows(billing: Billing, *states: State) -> list[Entry]:
-    """Return what is stored, in order."""
-    return list(await billing.store.find(Query(states=states, route="inbox:billing"), limit=1000))
 
 
 @pytest.mark.soak_except("async session", "sqlite3")

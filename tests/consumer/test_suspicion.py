@@ -16,8 +16,7 @@ from postroom.store import Query
 from postroom.testing.clock import ManualClock
 from tests.consumer.conftest import Billing, OrderPlaced, _message, numbers
 from tests.consumer.postgresql import postgresql_billing
-from tests.consumer.test_outages import FlakyDelivery
-from tests.consumer.test_stored import QUICK, rows
+from tests.support.consuming import QUICK, FlakyDelivery, rows
 from tests.support.servers import Server, needed, postgresql_servers
 
 

@@ -16,7 +16,7 @@ from postroom.connections import asyncpg_transactions
 from postroom.inbox import Inbox
 from postroom.lab.servers.proxy import Proxy
 from tests.consumer.conftest import Billing, OrderPlaced, _message
-from tests.consumer.test_outages import FlakyDelivery
+from tests.support.consuming import FlakyDelivery
 from tests.support.postgresql import Sandbox, sandbox
 from tests.support.servers import Server, needed, postgresql_servers
 

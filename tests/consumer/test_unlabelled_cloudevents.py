@@ -19,7 +19,7 @@ from postroom.errors import Undecodable
 from postroom.message import new_id_text
 from postroom.outcome import Dead
 from postroom.store import Kept
-from tests.consumer.test_foreign_identity import DEAD, MODES, bare_consumer, until
+from tests.support.foreign_messages import DEAD, MODES, bare_consumer, until
 
 DATA = {"id": 7, "customer": "a"}
 EVENT = {"specversion": "1.0", "id": "42", "source": "shop", "type": "placed", "data": DATA}

@@ -23,7 +23,7 @@ from postroom.stores.sqlite import SqliteStore
 from postroom.testing.clock import ManualClock
 from tests.consumer.conftest import Billing, OrderPlaced, _message, billing_on, numbers
 from tests.consumer.postgresql import SERVERS, PostgresqlBilling, postgresql_billing
-from tests.consumer.test_stored import QUICK, failing, rows
+from tests.support.consuming import QUICK, failing, rows
 
 KEYS = ("ann", "bob", "cid")
 

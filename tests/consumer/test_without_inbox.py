@@ -1,47 +1,15 @@
 """Handlers with inbox=False."""
 
-from contextlib import asynccontextmanager
-from dataclasses import replace
-
 import pytest
 
 from postroom import events
-from postroom.consumer.handlers import Handlers
 from postroom.errors import NoTransaction
-from tests.connections.mysql import on_servers
-from tests.consumer.conftest import Invoiced, OrderPlaced, _message, billing_on, numbers
-from tests.consumer.postgresql import SERVERS, postgresql_billing
-from tests.consumer.test_inbox_worker import orders, running
-from tests.consumer.test_mysql import mysql_billing
+from tests.consumer.conftest import Invoiced, OrderPlaced, _message, numbers
+from tests.support.stored_messages import orders, running
 from tests.support.waiting import until
+from tests.support.without_inbox import billing, without_inbox
 
-DATABASES = [
-    (asynccontextmanager(billing_on), "sqlite3", None),
-    *(
-        pytest.param(
-            (postgresql_billing, kind, *SERVERS[0].values), marks=SERVERS[0].marks, id=kind
-        )
-        for kind in ("psycopg2", "async asyncpg")
-    ),
-    *(
-        pytest.param((mysql_billing, *setup.values[0]), marks=setup.marks, id=setup.id)
-        for setup in on_servers(("pymysql",), ("pymysql",))
-    ),
-]
-
-
-@pytest.fixture(params=DATABASES)
-async def billing(request, tmp_path):
-    opened, kind, server = request.param
-    async with opened(kind, server or tmp_path / "billing.db") as billing:
-        yield billing
-
-
-def without_inbox(billing, **options):
-    ordinary = billing.consumer(**options)
-    consumer = replace(ordinary, handlers=Handlers())
-    consumer.on(OrderPlaced, inbox=False)(next(iter(ordinary.handlers)))
-    return consumer
+__all__ = ["billing"]
 
 
 @pytest.mark.soak_except("direct-1")

@@ -13,8 +13,8 @@ import pytest
 
 from postroom.lab.servers import rabbitmq
 from tests.deployment import compose
-from tests.docs.test_docs import blocks, environment, matches, refused, run_console
 from tests.observe.prometheus import ALERTS, program, promtool
+from tests.support.manual import blocks, environment, matches, refused, run_console
 from tests.support.servers import missing
 
 README = "examples/two_services/README.md"

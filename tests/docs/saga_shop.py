@@ -10,7 +10,7 @@ from contextlib import closing, contextmanager
 import httpx
 import psycopg
 
-from tests.docs.test_docs import ROOT, environment
+from tests.support.manual import ROOT, environment
 
 EXAMPLE = ROOT / "examples" / "saga_shop"
 MODULES = ("ordering", "stock", "payment", "shipping")

@@ -8,7 +8,7 @@ from pamqp import commands
 
 from postroom.brokers.rabbitmq.frames import CONTENT_TYPE, MESSAGE_ID, TYPE, short, text_value
 from tests.brokers.rabbitmq.fixtures import count, do, put
-from tests.docs.test_docs import blocks
+from tests.support.manual import blocks
 
 SENT = [
     (

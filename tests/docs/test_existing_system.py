@@ -13,8 +13,8 @@ import pytest
 
 from postroom import Message
 from postroom.codecs import decode, encode
-from tests.docs.test_docs import blocks, run
 from tests.support.avro_orders import ORDER
+from tests.support.manual import blocks, run
 from tests.support.protobuf import protobuf_class
 
 OLD_TABLES = """

@@ -2,7 +2,7 @@
 
 import pytest
 
-from tests.docs.test_docs import ROOT, blocks, follow
+from tests.support.manual import ROOT, blocks, follow
 
 TESTED_ELSEWHERE = {"application", "django", "fastapi", "incident"}
 WITHOUT_A_PROGRAM = {

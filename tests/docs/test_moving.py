@@ -13,7 +13,7 @@ import psycopg
 import pytest
 
 from postroom import Message
-from tests.docs.test_docs import ROOT, blocks, run
+from tests.support.manual import ROOT, blocks, run
 
 PAGE = "docs/guides/servers.md"
 SECTION = (ROOT / PAGE).read_text().partition("\n## Migrating from SQLite\n")[2].split("\n## ")[0]

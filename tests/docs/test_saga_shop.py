@@ -10,7 +10,7 @@ import pytest
 from postroom import SyncOutbox
 from postroom.stores.sqlite import SqliteStore
 from tests.docs.saga_shop import EXAMPLE, MODULES, copied_shop
-from tests.docs.test_docs import blocks, matches
+from tests.support.manual import blocks, matches
 from tests.support.waiting import until
 
 README = "examples/saga_shop/README.md"

@@ -1,13 +1,8 @@
 """The guides for ASGI applications, FastStream and Celery, with their real servers and workers."""
 
-import asyncio
-import os
 import re
-import signal
 import socket
 import sqlite3
-import subprocess
-import sys
 from contextlib import closing, contextmanager
 from datetime import timedelta
 from uuid import uuid4
@@ -19,7 +14,15 @@ import redis
 
 from postroom import Message, Postroom, Settings
 from postroom.stores.postgresql import PostgresqlStore
-from tests.docs.test_docs import blocks, environment, follow, matches, run, run_console
+from tests.support.manual import (
+    blocks,
+    follow,
+    matches,
+    run,
+    run_console,
+    running,
+    wait,
+)
 from tests.support.nats import sandbox
 from tests.support.servers import nats_servers, needed, redis_servers
 from tests.support.waiting import until
@@ -40,38 +43,6 @@ end $$;
 create constraint trigger fail_once after insert on parcel deferrable initially deferred
 for each row execute function fail_once();
 """
-
-
-def wait(holds):
-    return asyncio.run(until(lambda: asyncio.to_thread(holds)))
-
-
-@contextmanager
-def running(folder, *arguments, variables=None, **options):
-    """Run `python -m`, and stop it with SIGTERM; its output is in the file `log`."""
-    with (
-        (folder / "log").open("w") as log,
-        subprocess.Popen(
-            [sys.executable, "-m", *arguments],
-            cwd=folder,
-            env=environment() | (variables or {}),
-            stdout=log,
-            stderr=log,
-            start_new_session=True,
-            **options,
-        ) as process,
-    ):
-        try:
-            yield
-        finally:
-            process.terminate()
-            try:
-                process.wait(60)
-            except subprocess.TimeoutExpired:
-                os.killpg(process.pid, signal.SIGKILL)
-                raise
-            finally:
-                sys.stdout.write((folder / "log").read_text())
 
 
 @contextmanager

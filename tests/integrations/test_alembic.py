@@ -24,8 +24,8 @@ from postroom.operations import Operations
 from postroom.stores.ddl import LATEST, tables_for
 from postroom.stores.postgresql import PostgresqlStore
 from tests.connections.mysql import CLIENTS, on_servers
-from tests.docs.test_docs import blocks
 from tests.support import mysql
+from tests.support.manual import blocks
 from tests.support.postgresql import AWKWARD, database
 from tests.support.servers import needed, postgresql_servers
 

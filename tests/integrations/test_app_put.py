@@ -11,25 +11,15 @@ from sqlalchemy.exc import IntegrityError
 from sqlalchemy.ext.asyncio import AsyncSession, create_async_engine
 from sqlalchemy.orm import Session, scoped_session, sessionmaker
 
-from postroom import Postroom, Route, Settings
+from postroom import Postroom, Settings
 from postroom.errors import InvalidMessage, NoTransaction, PutRefused
 from postroom.integrations.sqlalchemy import SessionOutbox
 from tests.integrations.conftest import Changed, Order, OrderPlaced
+from tests.support.engines import app, engine, on_sqlite
 
-on_sqlite = pytest.mark.parametrize("place", [None], indirect=True)
+__all__ = ["app", "engine"]
+
 UNCOMMITTED = "a session ended without a commit"
-
-
-@pytest.fixture
-def engine(place):
-    engine = place.engine()
-    yield engine
-    engine.dispose()
-
-
-@pytest.fixture
-def app(place, engine):
-    return Postroom.from_engine(engine, store=place.store, routes=[Route(name="orders")])
 
 
 def test_a_first_put_is_written_after_the_business_rows(app, engine, place):

@@ -3,7 +3,6 @@
 import asyncio
 import sqlite3
 import threading
-import warnings
 from contextlib import asynccontextmanager, closing
 from dataclasses import dataclass
 from datetime import timedelta
@@ -26,14 +25,10 @@ from postroom.integrations.asgi import Lifespan
 from postroom.lab.servers.proxy import Proxy
 from postroom.stores.postgresql import PostgresqlStore
 from postroom.stores.sqlite import SqliteStore
+from tests.support.asgi import TestClient
 from tests.support.postgresql import database
 from tests.support.servers import needed, postgresql_servers
 from tests.support.waiting import until
-
-with warnings.catch_warnings():
-    warnings.filterwarnings("ignore", "Using `httpx` with")  # Starlette prefers another client
-    warnings.filterwarnings("ignore", "The anyio.abc")  # in the oldest supported Starlette
-    from starlette.testclient import TestClient
 
 PATHS = ("health", "ready", "live", "metrics")
 

@@ -3,7 +3,6 @@
 import socket
 from contextlib import suppress
 from datetime import UTC, datetime, timedelta
-from decimal import Decimal
 from uuid import uuid4
 
 import pytest
@@ -19,10 +18,10 @@ from postroom.integrations.celery import CeleryOutbox
 from postroom.integrations.flask import FlaskPostroom
 from postroom.testing.harness import Harness
 from tests.integrations.conftest import OrderPlaced
+from tests.support.celery_calls import VALUES, send
 from tests.support.waiting import until
 
 pytestmark = pytest.mark.filterwarnings(r"ignore:\s*The 'priority' task attribute")
-VALUES = [datetime(2030, 1, 2, tzinfo=UTC), uuid4(), Decimal("1.10"), b"\xff\0", "é"]
 
 
 @pytest.fixture
@@ -49,14 +48,6 @@ def app(simple):
 @pytest.fixture
 def tasks(app, celery):
     return CeleryOutbox(app, celery)
-
-
-def send(app, tasks, signature, **options):
-    with Harness(app) as harness:
-        with app.begin() as session:
-            task_id = tasks.send(session, signature, **options)
-        harness.drain()
-    return task_id
 
 
 def received(celery, queue=None):

@@ -25,11 +25,10 @@ from postroom.integrations.celery import CeleryOutbox
 from postroom.lab.servers import redis as redis_server
 from postroom.lab.servers.proxy import Proxy
 from postroom.lab.servers.rabbitmq import RabbitmqServer, installed
-from tests.docs.test_docs import environment
-from tests.docs.test_web_guides import running, wait
-from tests.integrations.test_celery import VALUES
-from tests.integrations.test_celery import send as send_and_drain
 from tests.support import rabbitmq
+from tests.support.celery_calls import VALUES
+from tests.support.celery_calls import send as send_and_drain
+from tests.support.manual import environment, running, wait
 from tests.support.servers import kafka_servers, missing, needed, rabbitmq_servers, redis_servers
 from tests.support.waiting import until
 

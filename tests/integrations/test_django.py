@@ -1,15 +1,10 @@
 """Django projects, each in its own process, because Django's settings are global."""
 
-import json
-import os
 import re
 import shutil
-import subprocess
-import sys
 from importlib import import_module
 from pathlib import Path
 from types import SimpleNamespace
-from urllib.parse import urlsplit
 from uuid import uuid4
 
 import psycopg
@@ -20,18 +15,16 @@ from postroom.integrations.django.operations import UpgradeTables
 from postroom.integrations.django.store_url import IN_MEMORY, store_url
 from postroom.stores.ddl import LATEST, table_names, tables_for
 from tests.connections.mysql import on_servers
-from tests.docs.test_docs import ROOT, blocks, environment, run_console
 from tests.support import mysql
+from tests.support.django_site import MIGRATE, SQLITE, Site, on_mysql, on_server
+from tests.support.manual import ROOT, blocks, run_console
 from tests.support.postgresql import AWKWARD, database
 from tests.support.servers import needed, postgresql_servers
 
-SITE = Path(__file__).parent / "django_site"
-SQLITE = {"ENGINE": "django.db.backends.sqlite3", "OPTIONS": {"transaction_mode": "IMMEDIATE"}}
 PUT = (
     "from django.db import transaction; from shop.billing import *; "
     "transaction.atomic(lambda: put(Placed('1')))()"
 )
-MIGRATE = "from django.core.management import call_command; call_command('migrate')"
 soak = pytest.mark.soak
 pytestmark = pytest.mark.slow
 
@@ -40,64 +33,6 @@ pytestmark = pytest.mark.slow
 def postgresql(request):
     with database(request.param.url) as url:
         yield url
-
-
-def on_server(url, **options):
-    parts = urlsplit(url)
-    return {
-        "ENGINE": "django.db.backends.postgresql",
-        "NAME": parts.path[1:],
-        "USER": parts.username,
-        "PASSWORD": parts.password or "",
-        "HOST": parts.hostname,
-        "PORT": parts.port,
-        "OPTIONS": options,
-    }
-
-
-class Site:
-    """The project in `django_site`, with the given settings."""
-
-    def __init__(self, folder, default=None, **settings):
-        self.folder = folder
-        databases = {
-            "default": {**(default or {**SQLITE, "NAME": "site.db"}), "ATOMIC_REQUESTS": True},
-            "other": {**SQLITE, "NAME": "other.db"},
-        }
-        self.settings = {"DATABASES": databases, "SECRET_KEY": "test", **settings}
-
-    def manage(self, *words, code=0, **variables):
-        """Run a management command; return all that it prints."""
-        done = subprocess.run(
-            [os.environ.get("DJANGO_PYTHON", sys.executable), "-m", "django", *words],
-            cwd=self.folder,
-            env={
-                **environment(),
-                **variables,
-                "PYTHONPATH": os.pathsep.join([str(SITE), str(ROOT / "src")]),
-                "DJANGO_SETTINGS_MODULE": "site_settings",
-                "SITE_SETTINGS": json.dumps(self.settings),
-            },
-            capture_output=True,
-            text=True,
-            timeout=150,
-            check=False,
-        )
-        assert done.returncode == code, done.stdout + done.stderr
-        return done.stdout + done.stderr
-
-    def run_module(self, module, *options):
-        """Run one module's cases, with SQLite's test databases in files."""
-        for alias, settings in self.settings["DATABASES"].items():
-            if settings["ENGINE"] == SQLITE["ENGINE"]:
-                settings["TEST"] = {"NAME": f"test_{alias}.db"}
-        printed = self.manage("test", module, "--noinput", *options)
-        assert int(re.search(r"Ran (\d+) test", printed)[1]) > 0
-
-    def run_cases(self, pattern, *options):
-        self.settings.setdefault("POSTROOM", {"databases": ["default", "other"]})
-        printed = self.manage("test", "shop", "--noinput", "--pattern", pattern, *options)
-        assert int(re.search(r"Ran (\d+) tests", printed)[1]) > 10
 
 
 @pytest.mark.soak
@@ -170,10 +105,6 @@ def test_a_test_run_touches_no_real_outbox_or_broker(tmp_path):
 
     assert all(path.read_bytes() == content for path, content in before.items())
     assert not any(b"shop.placed" in path.read_bytes() for path in tmp_path.glob("real-broker*"))
-
-
-def on_mysql(url):
-    return on_server(url) | {"ENGINE": "django.db.backends.mysql"}
 
 
 @soak

@@ -3,8 +3,8 @@
 import pytest
 
 from tests.connections.mysql import on_servers
-from tests.integrations.test_django import Site, on_mysql, on_server
 from tests.support import mysql, rabbitmq
+from tests.support.django_site import Site, on_mysql, on_server
 from tests.support.postgresql import database
 from tests.support.servers import needed, postgresql_servers, rabbitmq_servers
 

@@ -3,7 +3,6 @@
 import asyncio
 import subprocess
 import sys
-from contextlib import asynccontextmanager
 from unittest.mock import Mock
 
 import pytest
@@ -16,32 +15,13 @@ from postroom.connections.logins import connect_failure
 from postroom.connections.sqlalchemy import replace_pool
 from postroom.errors import SettingsError
 from tests.support import mysql
+from tests.support.engines import engine_query
 from tests.support.servers import client as import_client
 from tests.support.servers import mysql_servers, needed, postgresql_servers
 from tests.support.waiting import until
 
 POSTGRESQL = pytest.mark.parametrize("server", needed(postgresql_servers(), "PostgreSQL"))
 MYSQL = pytest.mark.parametrize("server", needed(mysql_servers(), "MySQL"))
-
-
-@asynccontextmanager
-async def engine_query(url, **arguments):
-    """Yield a function that runs one query in `app.begin()`; the store stays closed."""
-    app = Postroom.from_url(url, **arguments)
-    database = resources_of(app).database
-
-    async def scalar(sql):
-        if database.engine.dialect.is_async:
-            async with app.begin() as session:
-                return await session.scalar(text(sql))
-        with app.begin() as session:
-            return session.scalar(text(sql))
-
-    scalar.engine = database.engine
-    try:
-        yield scalar
-    finally:
-        await database.release()
 
 
 @pytest.fixture(params=["psycopg", "psycopg_async", "psycopg2", "asyncpg"])

@@ -6,7 +6,7 @@ from types import SimpleNamespace
 import pytest
 
 from postroom import Postroom, Settings
-from tests.integrations.test_django import MIGRATE, Site
+from tests.support.django_site import MIGRATE, Site
 
 GREEN_THREADS = """
 import sys, types

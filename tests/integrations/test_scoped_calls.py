@@ -10,7 +10,10 @@ from sqlalchemy.orm import scoped_session, sessionmaker
 from postroom import Consumer, Postroom, Route, events
 from postroom.connections.tracked_threads import TrackingExecutor
 from tests.integrations.conftest import Changed, Order, OrderPlaced
-from tests.integrations.test_app_put import engine, on_sqlite  # noqa: F401
+from tests.support.engines import (
+    engine,  # noqa: F401
+    on_sqlite,
+)
 from tests.support.waiting import until
 
 # ruff: noqa: F811

@@ -6,7 +6,7 @@ from postroom._internal.fast_init import draft_of
 from postroom.message import Entry, Message
 from postroom.outcome import Settled, sent
 from postroom.stores.rows import entry_of
-from tests.stores.test_rows import ROW
+from tests.support.tables import ROW
 
 
 def test_a_sealed_draft_is_like_any_other_object_of_its_class() -> None:

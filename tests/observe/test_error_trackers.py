@@ -23,9 +23,9 @@ from postroom.message import SENSITIVE
 from postroom.observe.logs import LogObserver
 from postroom.web.errors import page_error
 from tests.observe.tracing import BrokenTracingError, traces
+from tests.support.tasks import TWICE
 from tests.support.waiting import until
-from tests.tasks.test_tasks import TWICE
-from tests.webhooks.test_sending import sender
+from tests.support.webhooks import sender
 
 __all__ = ["traces"]
 

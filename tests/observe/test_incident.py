@@ -14,9 +14,9 @@ import pytest
 from postroom.lab.servers import redis
 from postroom.lab.servers.postgresql import free_port
 from tests.cli.shop import Shop
-from tests.docs.test_docs import blocks, matches
 from tests.observe.prometheus import DASHBOARD, scraping
 from tests.support import probing
+from tests.support.manual import blocks, matches
 from tests.support.servers import missing
 from tests.support.waiting import until
 

@@ -18,10 +18,9 @@ from postroom.store import Kept, consumer_of
 from postroom.web.pages import actions
 from tests.cli.conftest import empty_shop
 from tests.cli.shop import Shop
-from tests.integrations.test_django import SQLITE, Site
 from tests.operations.system import ACTOR, DAY
-from tests.web.test_pages import keep
-from tests.web.visitor import Page, console_of, visiting
+from tests.support.django_site import SQLITE, Site
+from tests.web.visitor import Page, console_of, keep, visiting
 
 __all__ = ["empty_shop"]
 

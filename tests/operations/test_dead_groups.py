@@ -4,48 +4,15 @@ from datetime import UTC, datetime
 
 import pytest
 
-from postroom import Consumer, Message, Postroom
-from postroom.connections import run, sqlite3_transactions
+from postroom import Postroom
 from postroom.consumer import IgnoreStale
 from postroom.errors import BrokerUnavailable, CauseNotFound, DuplicateRisk, InvalidOperation
 from postroom.operations import ConsumerForecast, Operations, Selection
-from postroom.outcome import Dead
-from postroom.store import Kept, Query
-from postroom.stores.sqlite import SqliteStore
+from postroom.store import Query
 from tests.operations.system import ACTOR, DAY, recent
+from tests.support.dead_letters import causes, dead, named, subscribe, write
 
 ALL = Selection()
-
-
-def write(system, statement, file="shop.db"):
-    with sqlite3_transactions(system.path / file)() as connection:
-        run(connection, statement)
-
-
-def dead(system, error, *, consumer="billing", file="shop.db", **fields):
-    message = Message(**{"type": "order", "payload": b"{}", **fields})
-    kept = Kept(consumer, message, Dead(error, blocks=False))
-    write(system, system.postroom.store.keep([kept]), file)
-    return message.id
-
-
-async def named(system, name, file, kind="order", **options):
-    store = SqliteStore(system.path / file)
-    consumer = Consumer(name, begin=sqlite3_transactions(store.path), store=store, **options)
-    consumer.on(kind)(lambda _message, _context: None)
-    await system.postroom.prepare(consumer)
-    await store.migrate()
-    return consumer
-
-
-async def subscribe(system, *groups, topic="order"):
-    for group in groups:
-        async with system.postroom.broker.subscribe([topic], group=group, prefetch=1):
-            pass
-
-
-async def causes(system):
-    return {one.cause: one.id for one in (await system.operations.dead_groups()).groups}
 
 
 async def test_groups_cover_the_outbox_the_inboxes_and_the_brokers(system, monkeypatch):

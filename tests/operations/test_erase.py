@@ -30,10 +30,13 @@ from postroom.store import Addressed, Failure, Kept, Query
 from postroom.stores.memory import MemoryStore
 from postroom.stores.sql.store import SqlStore
 from tests.operations.system import DAY, recent
-from tests.operations.test_reconcile import counts, shop  # noqa: F401 - a fixture
 from tests.stores.mysql.fixtures import transaction
 from tests.stores.postgresql import fixtures as postgresql_client
 from tests.support import mysql, postgresql
+from tests.support.reconciling import (
+    counts,
+    shop,  # noqa: F401 - a fixture
+)
 from tests.support.servers import missing, mysql_servers, needed, postgresql_servers
 
 MARKER = "Xq7marker"

@@ -20,7 +20,7 @@ from postroom.store import Kept
 from tests.cli.shop import Shop
 from tests.observe.monitored import consumer_in, problems, samples
 from tests.operations.system import DAY, System
-from tests.operations.test_search import write
+from tests.support.timelines import write
 from tests.support.waiting import until
 from tests.web.visitor import console_of, visiting
 

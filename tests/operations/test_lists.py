@@ -18,8 +18,8 @@ from postroom.outcome import Dead
 from postroom.store import Addressed, Kept
 from postroom.stores.sqlite import SqliteStore
 from tests.operations.system import ACTOR, DAY
-from tests.operations.test_dead_groups import dead, named, write
 from tests.stores.listing import ids
+from tests.support.dead_letters import dead, named, write
 
 MANY = """
 insert into postroom_outbox (seq, id, route, lane, state, created_at, settled_at, type, topic,

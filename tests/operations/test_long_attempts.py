@@ -24,7 +24,7 @@ from tests.support import postgresql, servers
 from tests.support.waiting import until
 from tests.support.workers import ROUTE, attempt_at, record, store_messages
 from tests.tasks.conftest import engine_url
-from tests.web.test_workers import console_of, visiting
+from tests.web.visitor import console_of, visiting
 
 MINUTE = timedelta(minutes=1)
 

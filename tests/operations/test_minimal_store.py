@@ -9,7 +9,7 @@ from postroom import Postroom
 from postroom.desk import Desk
 from postroom.errors import InvalidOperation, StoreError
 from postroom.operations import Operations
-from tests.operations.test_search import API
+from tests.support.timelines import API
 
 
 @pytest.fixture

@@ -11,10 +11,10 @@ import pytest
 from postroom.errors import InvalidOperation
 from postroom.operations import Selection
 from postroom.operations.positions import OriginalOrder
-from tests.operations import test_reconcile
 from tests.operations.system import ACTOR, recent
+from tests.support.reconciling import shop
 
-shop = test_reconcile.shop
+__all__ = ["shop"]
 IDS = ["a1", "a2", "a3"]
 COMMANDS = ["repair", "replay", "archive"]
 

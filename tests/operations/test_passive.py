@@ -4,14 +4,14 @@ import asyncio
 import json
 import subprocess
 import sys
-from contextlib import asynccontextmanager, suppress
+from contextlib import suppress
 from dataclasses import replace
 from datetime import timedelta
 from uuid import uuid4
 
 import pytest
 
-from postroom import Consumer, Message, Postroom, Settings
+from postroom import Consumer
 from postroom.brokers.memory import MemoryBroker
 from postroom.brokers.rabbitmq import frames
 from postroom.connections import sqlite3_transactions
@@ -19,42 +19,17 @@ from postroom.errors import InvalidOperation, MessageNotFound
 from postroom.operations import Operations, Selection
 from postroom.operations.changes.model import Outcome
 from postroom.operations.status.reader import StatusReader
-from postroom.stores.sqlite import SqliteStore
 from tests.brokers.rabbitmq import fixtures as rabbit
 from tests.brokers.redis import fixtures as streams
 from tests.operations.system import ACTOR
-from tests.operations.test_dead_groups import write
 from tests.support import kafka, nats, rabbitmq, servers
+from tests.support.dead_letters import GROUP, RABBITMQ, opened, reject, write
 from tests.support.servers import needed
 
-RABBITMQ = needed(servers.rabbitmq_servers(), "RabbitMQ")
 NATS = needed(servers.nats_servers(), "NATS")
 REDIS = needed(servers.redis_servers(), "Redis")
 SERVICEBUS = needed(servers.servicebus_servers(), "the Service Bus stand-in")
 SQS = needed(servers.sqs_servers(), "ElasticMQ") + needed(servers.sns_servers(), "moto")
-GROUP = "billing"
-
-
-@asynccontextmanager
-async def opened(folder, broker_url, topic, group=GROUP, **drivers):
-    """Yield a Postroom on a new database, and a consumer of the topic."""
-    path = folder / "shop.db"
-    consumer = Consumer(group, begin=sqlite3_transactions(path), store=SqliteStore(path))
-    consumer.on(topic)(lambda _message, _context: None)
-    settings = Settings(store=f"sqlite:///{path}", broker=broker_url)
-    async with Postroom(settings, observers=[], **drivers) as postroom:
-        await postroom.store.migrate()
-        yield postroom, consumer
-
-
-async def reject(broker, topic, count, group=GROUP):
-    """Publish messages, make dead letters of them, and return their ids."""
-    messages = [Message(type=topic, topic=topic, payload=b"{}") for _ in range(count)]
-    async with broker.subscribe([topic], group=group, prefetch=1) as deliveries:
-        assert not any(await broker.publish(messages, timeout=timedelta(seconds=30)))
-        for _ in messages:
-            await (await anext(deliveries)).reject("broken")
-    return [one.id for one in messages]
 
 
 async def run_all_queries(postroom, consumer, message_id):

@@ -1,7 +1,6 @@
 """An operator pauses and resumes consumers and routes."""
 
 import asyncio
-from contextlib import asynccontextmanager
 from datetime import timedelta
 
 import pytest
@@ -18,6 +17,7 @@ from postroom.relay import RelayOptions
 from postroom.route import Routes
 from postroom.stores.sqlite import SqliteStore
 from tests.operations.system import ACTOR, DAY
+from tests.support.operating import running, seen
 from tests.support.waiting import until
 
 MODES = ["direct", "store-first", "broker"]
@@ -32,21 +32,6 @@ def billing(system, handled, **options):
     consumer = Consumer("billing", begin=sqlite3_transactions(system.path / "shop.db"), **options)
     consumer.on("order")(lambda message, context: handled.append((message.id, context.attempt)))
     return consumer
-
-
-def seen(log, kind):
-    return [event for event in log if isinstance(event, kind)]
-
-
-@asynccontextmanager
-async def running(run, *arguments):
-    stop = asyncio.Event()
-    task = asyncio.create_task(run(*arguments, stop))
-    try:
-        yield
-    finally:
-        stop.set()
-        await asyncio.wait_for(task, 60)
 
 
 @pytest.mark.parametrize("mode", MODES)

@@ -18,7 +18,8 @@ from postroom.operations.changes.model import Outcome
 from postroom.outcome import Dead, Retry
 from postroom.store import Kept, Query
 from tests.operations.system import ACTOR, DAY
-from tests.operations.test_dead_groups import causes, named, write
+from tests.support.dead_letters import causes, named, write
+from tests.support.operating import keep
 
 SELECTIONS = {
     "replay": (Selection(), 5),
@@ -49,12 +50,6 @@ async def test_a_token_applies_once(system, action):
     outcome = await system.operations.outcome(preview.token)
     where = {"replay": "pending", "retry": "pending", "release": "dead"}.get(action, "finished")
     assert getattr(outcome, where) == count
-
-
-def keep(system, outcome, count=1, *, file="shop.db", consumer="billing", **fields):
-    messages = [Message(type="order", payload=b"{}", **fields) for _ in range(count)]
-    write(system, system.postroom.store.keep([Kept(consumer, m, outcome) for m in messages]), file)
-    return [one.id for one in messages]
 
 
 def ids(preview):

@@ -10,7 +10,7 @@ from postroom import Consumer
 from postroom._internal.clock import to_micros
 from postroom.connections import sqlite3_transactions
 from tests.operations.system import ACTOR, DAY
-from tests.operations.test_search import states
+from tests.support.timelines import states
 
 
 @pytest.fixture

@@ -13,7 +13,7 @@ from postroom.outcome import Dead
 from postroom.store import Kept
 from postroom.stores.sqlite import SqliteStore
 from tests.operations.system import ACTOR, CHANGES, DAY
-from tests.operations.test_search import consumer_in, own_consumer, write
+from tests.support.timelines import consumer_in, own_consumer, write
 
 BILLING = Selection(consumer="billing")
 

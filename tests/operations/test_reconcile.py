@@ -3,7 +3,7 @@
 import re
 import sqlite3
 from contextlib import closing
-from dataclasses import asdict, dataclass
+from dataclasses import dataclass
 from datetime import UTC, datetime, timedelta
 
 import httpx
@@ -11,7 +11,7 @@ import pytest
 from prometheus_client import CollectorRegistry
 
 import postroom
-from postroom import Consumer, Message, Postroom, RetryAfter, Route, Settings, ids
+from postroom import Postroom, RetryAfter, Route, Settings, ids
 from postroom.broker import ALL_TOPICS, QueueStatus
 from postroom.connections import run, sqlite3_transactions
 from postroom.errors import (
@@ -22,92 +22,18 @@ from postroom.errors import (
     StoreUnavailable,
 )
 from postroom.operations import Monitor, Operations, Selection
-from postroom.operations.reconcile import compare, in_flight
-from postroom.operations.status.draining import queues_empty
-from postroom.store import Addressed, Query
-from postroom.stores.sqlite import SqliteStore
+from postroom.store import Query
 from postroom.web import Console, User
 from tests.support.postgresql import sandbox
+from tests.support.reconciling import counts, shop
 from tests.support.servers import needed, postgresql_servers
 from tests.support.waiting import until
 
-
-class Shop:
-    """A producer, and two consumers in another database. A message's key is its id's letter."""
-
-    def __init__(self, app, path):
-        self.app, self.path, self.operations = app, path, Operations(app)
-        self.inbox = SqliteStore(path / "inbox.db")
-        self.effects = {"billing": [], "mail": []}
-        self.errors = {}
-        self.consumers = [self.consumer("billing"), self.consumer("mail")]
-
-    def consumer(self, name, *, inbox=True, **options):
-        begin = sqlite3_transactions(self.path / "inbox.db")
-        consumer = Consumer(
-            name, begin=begin, store=self.inbox, errors={KeyError: "dead"}, **options
-        )
-
-        @consumer.on("order", inbox=inbox)
-        def handle(message):
-            if message.id in self.errors:
-                raise self.errors[message.id]
-            self.effects[name].append(message.id)
-
-        return consumer
-
-    async def send(self, *names, **options):
-        with sqlite3_transactions(self.path / "shop.db")() as connection:
-            for name in names:
-                fields = {"type": "order", "id": name, "key": name[0]} | options
-                message = Message(payload=b"{}", topic=fields["type"], **fields)
-                run(connection, self.app.store.insert([Addressed("default", message)]))
-        relay = self.app.relay()
-        while not (await relay.step()).idle:
-            pass
-        await relay.leave()
-
-    async def lose(self, *names, **options):
-        await self.send(*names, **options)
-        async with self.app.broker.subscribe(["order"], group="billing", prefetch=1) as deliveries:
-            for _ in names:
-                await (await anext(deliveries)).ack()
-
-    async def subscribe(self):
-        for group in self.effects:
-            async with self.app.broker.subscribe(["order"], group=group, prefetch=1):
-                pass
-
-    async def consume(self):
-        billing, mail = self.consumers
-        async with self.app.running_consumer(billing), self.app.running_consumer(mail):
-            await until(queues_empty(self.app, self.consumers))
-
-    async def report(self, **selection):
-        return await self.operations.reconcile(Selection(**selection), consumers=self.consumers)
-
-
-def counts(report):
-    return {name: n for name, n in asdict(report.consumers[0]).items() if n and name != "consumer"}
+__all__ = ["shop"]
 
 
 def missing(report):
     return [message.id for message in report.messages()]
-
-
-@pytest.fixture
-async def shop(tmp_path, monkeypatch):
-    monkeypatch.setattr(compare, "_PAGE", 3)
-    monkeypatch.setattr("postroom.operations.status.draining.POLL_INTERVAL", 0.01)
-    for name in ("_QUIET", "WATCH", "_POLL"):
-        monkeypatch.setattr(in_flight, name, 0.01)
-    async with Postroom(Settings(store=f"sqlite:///{tmp_path}/shop.db", broker="memory:")) as app:
-        shop = Shop(app, tmp_path)
-        await app.open_store(shop.inbox)
-        for store in (app.store, shop.inbox):
-            await store.migrate()
-        await shop.subscribe()
-        yield shop
 
 
 @postroom.message("shop.reset-requested", sensitive=True)

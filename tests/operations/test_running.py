@@ -2,7 +2,6 @@
 
 import asyncio
 import json
-from contextlib import asynccontextmanager
 from dataclasses import replace
 from datetime import timedelta
 
@@ -22,10 +21,18 @@ from postroom.operations.sources import Sources
 from postroom.stores.memory import MemoryStore
 from postroom.testing.clock import ManualClock
 from tests.observe.monitored import monitored, problems
+from tests.support.operating import operating
+from tests.support.running_tasks import (
+    Jobs,
+    defer,
+    drained,
+    effects,
+    jobs,  # noqa: F401
+    rows,
+)
 from tests.support.waiting import until
 from tests.support.workers import ROUTE, attempt_at, finished, record, store_messages
 from tests.tasks.conftest import store_url  # noqa: F401
-from tests.tasks.test_running import Jobs, defer, drained, effects, jobs, rows  # noqa: F401
 
 M0 = fingerprint("m0")
 MINUTE = timedelta(minutes=1)
@@ -35,12 +42,6 @@ MINUTE = timedelta(minutes=1)
 def _quick(monkeypatch):
     monkeypatch.setattr(running, "LONG", 0.2)
     monkeypatch.setattr(cancel, "_POLL", 0.02)
-
-
-@asynccontextmanager
-async def operating(app):
-    async with Postroom(app.settings) as operator:
-        yield Operations(operator)
 
 
 # With real workers

@@ -2,14 +2,13 @@
 
 import json
 from datetime import UTC, datetime, timedelta
-from pathlib import Path
 from types import SimpleNamespace
 
 import pytest
 
 from postroom import Consumer, Message, Postroom, Query, Settings, State
 from postroom.abilities.reserved_rows import AWAITS_VERSION
-from postroom.connections import run, sqlite3_transactions
+from postroom.connections import sqlite3_transactions
 from postroom.errors import InvalidOperation, MessageNotFound
 from postroom.events import Committed
 from postroom.operations import Operations, Search, Selection
@@ -22,9 +21,9 @@ from tests.compat.instance import transactions
 from tests.operations.system import ACTOR, DAY
 from tests.support.postgresql import database
 from tests.support.servers import needed, postgresql_servers
+from tests.support.timelines import API, consumer_in, kinds, own_consumer, states, write
 from tests.support.waiting import until
 
-API = Path(__file__).parents[1] / "compat/releases/0.1.0/api.json"
 SOON = timedelta(milliseconds=1)
 
 
@@ -35,32 +34,6 @@ def order(key=None, **headers):
 
 def ids(found):
     return [one.message.id for one in found.entries]
-
-
-def kinds(timeline):
-    return [one.kind for one in timeline.steps]
-
-
-def states(timeline):
-    return {one.consumer: one.state for one in timeline.consumers}
-
-
-def consumer_in(path, name="billing", topic="order", **options):
-    consumer = Consumer(name, begin=sqlite3_transactions(path), store=SqliteStore(path), **options)
-    consumer.on(topic)(lambda _message, _context: None)
-    return consumer
-
-
-async def own_consumer(system, **options):
-    consumer = consumer_in(system.path / "billing.db", **options)
-    await system.postroom.prepare(consumer)
-    await consumer.store.migrate()
-    return consumer
-
-
-def write(consumer, statement):
-    with consumer.begin() as connection:
-        run(connection, statement)
 
 
 @pytest.fixture(params=["built in", "third party"])

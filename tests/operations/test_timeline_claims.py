@@ -12,7 +12,7 @@ from postroom.operations import Selection
 from postroom.outcome import Dead
 from postroom.store import Failure
 from tests.operations.system import ACTOR
-from tests.operations.test_search import consumer_in, kinds, own_consumer, states, write
+from tests.support.timelines import consumer_in, kinds, own_consumer, states, write
 
 NOON = datetime(2026, 1, 1, 12, tzinfo=UTC)
 

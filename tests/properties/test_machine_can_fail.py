@@ -32,8 +32,7 @@ from postroom.stores.memory.tables import Tables, applied
 from postroom.stores.polling import settling
 from postroom.stores.postgresql.names import Names, queries
 from postroom.stores.sqlite import reading as sqlite_reading
-from tests.properties.test_machine import MemoryMachine, OutboxMachine, SqliteMachine
-from tests.properties.test_machine_postgresql import machine_on, run
+from tests.properties.machine import MemoryMachine, OutboxMachine, SqliteMachine, machine_on, run
 from tests.support.servers import Server, needed, postgresql_servers
 
 pytestmark = pytest.mark.soak

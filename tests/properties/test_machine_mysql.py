@@ -7,8 +7,7 @@ from hypothesis import HealthCheck, settings
 
 from postroom.stores.mysql.connection import MysqlConnection
 from tests.properties.fixtures import MysqlFixture
-from tests.properties.test_machine import LONG, STEPS, OutboxMachine
-from tests.properties.test_machine_postgresql import run
+from tests.properties.machine import LONG, STEPS, OutboxMachine, run
 from tests.stores.mysql.fixtures import BOTH, empty_tables  # noqa: F401 - a fixture
 
 pytestmark = pytest.mark.soak

@@ -6,11 +6,7 @@ from datetime import timedelta
 from postroom._internal.clock import from_micros
 from postroom.message import Entry, Message, State
 from postroom.stores.rows import entry_of
-
-ROW = (
-    *(7, "an id", "route", 9, "dead", True, 3, 4, 5, 6, 8, 10, 11, "key", "type", "topic"),
-    *("text/plain", "no", '{"a": "b"}', b"payload", True),
-)
+from tests.support.tables import ROW
 
 
 def test_every_field_has_its_column() -> None:

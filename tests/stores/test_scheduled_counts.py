@@ -4,11 +4,10 @@ import pytest
 
 from postroom.message import State
 from tests.stores.explaining import seen
-from tests.stores.mysql import test_mysql_plans as mysql
 from tests.stores.mysql.fixtures import BOTH, script, stage_on
-from tests.stores.postgresql.test_postgresql_growth import rows_read
-from tests.stores.postgresql.test_postgresql_plans import LATER, rows
+from tests.support import mysql_plans as mysql
 from tests.support.mysql import database
+from tests.support.postgresql_plans import LATER, rows, rows_read
 
 __all__ = ["seen"]
 
@@ -40,7 +39,7 @@ async def test_mysql_reads_no_scheduled_rows_for_a_reused_count(server):
             script(
                 url,
                 "insert into postroom_outbox (id, lane, type, topic, payload, state, due_at) "  # noqa: S608
-                f"select n, mod(n, 64), '', '', '', 'scheduled', {LATER} from {mysql._NUMBERS}",
+                f"select n, mod(n, 64), '', '', '', 'scheduled', {LATER} from {mysql.NUMBERS}",
             )
             await store.quick_stats()
             before = await mysql.rows_read(store)

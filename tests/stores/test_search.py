@@ -18,6 +18,7 @@ from postroom.stores.postgresql import PostgresqlStore
 from postroom.stores.postgresql.transaction import Transaction
 from postroom.stores.sqlite import SqliteStore
 from tests.stores.explaining import NO_AUTOVACUUM, buffers, nodes
+from tests.support.tables import DOWNGRADE
 
 ROWS = 12_000
 FILL = f"""
@@ -30,19 +31,6 @@ from series
 """  # noqa: S608
 OF_KEY = [f"m{n}" for n in range(10_007, 0, -2000)]
 """They lie in several ranges of the index, on both sides of a large gap in the seqs."""
-DOWNGRADE = (
-    "drop index postroom_outbox_sent_key",
-    "drop index postroom_outbox_due_order",
-    "drop table postroom_failure",
-    "drop table postroom_position",
-    "drop table postroom_server",
-    "drop table postroom_unique",
-    "drop table postroom_schedule",
-    "drop table postroom_worker",
-    "drop table postroom_cancel",
-    "drop table postroom_debounce",
-    "delete from postroom_schema where version < 0",
-)
 
 
 def ids(entries):

@@ -15,9 +15,9 @@ import pytest
 from postroom.consumer import Consumer
 from postroom.operations import Operations
 from tests.sweep import application, checker, commands, foreign, history, journal, stuck_ticks
+from tests.sweep.backends import DATABASES
 from tests.sweep.planted import BUGS, SOURCE
 from tests.sweep.simulate import shrink
-from tests.sweep.test_sweep import DATABASES
 
 FIXED_SEEDS = (range(15, 16), range(19, 21), range(26, 28), range(36, 41), range(43, 45))
 """Quick histories that together use every action."""

@@ -6,16 +6,10 @@ from pathlib import Path
 
 import pytest
 
-from tests.support.servers import mysql_servers, needed, postgresql_servers
+from tests.sweep.backends import DATABASES
 from tests.sweep.faults import Call, Fault, covering
 from tests.sweep.setups import EACH_OPTION, SETUPS
 from tests.sweep.workload import LINES, ORDERS, Invoice, problems_in
-
-DATABASES = [
-    "sqlite",
-    pytest.param("postgresql", marks=needed(postgresql_servers(), "PostgreSQL")[0].marks),
-    pytest.param("mysql", marks=needed(mysql_servers(), "MySQL")[0].marks),
-]
 
 
 def sweep(*arguments):

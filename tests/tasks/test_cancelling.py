@@ -12,10 +12,10 @@ from postroom.consumer.attempts.calls import Calls
 from postroom.consumer.attempts.stopping import HandlerStopper
 from postroom.consumer.failures import CancelledByRequest
 from postroom.operations import Operations, Selection
-from tests.consumer.test_hung_handlers import running
-from tests.operations.test_running import operating
+from tests.support.hung_handlers import running
+from tests.support.operating import operating
+from tests.support.running_tasks import Jobs, defer, drained, recorded, rows
 from tests.support.waiting import until
-from tests.tasks.test_running import Jobs, defer, drained, recorded, rows
 
 PATIENT = timedelta(minutes=1)
 TASKS = Selection(consumer="tasks")

@@ -18,16 +18,15 @@ from sqlalchemy.util import await_only
 from postroom import Postroom, State
 from postroom.consumer.attempts import stopping
 from postroom.process.handler_work import work_of
+from tests.support.running_tasks import drained, rows
+from tests.support.stopping import COMMAND, ONCE, application, working
+from tests.support.tasks import async_application
 from tests.tasks.conftest import engine_url
-from tests.tasks.test_hung_processes import COMMAND
-from tests.tasks.test_running import drained, rows
-from tests.tasks.test_stopping_handlers import ONCE, application, working
 
 pytestmark = pytest.mark.soak
 
 LIMIT = 1
 SLOW = 3 * LIMIT
-ASYNC_CLIENTS = {"sqlite:": "sqlite+aiosqlite:", "+psycopg": "+asyncpg", "+pymysql": "+aiomysql"}
 
 
 class Base(DeclarativeBase):
@@ -54,15 +53,6 @@ def release():
     released = threading.Event()
     yield released
     released.set()
-
-
-def async_application(store_url):
-    url = engine_url(store_url)
-    for sync_client, async_client in ASYNC_CLIENTS.items():
-        url = url.replace(sync_client, async_client)
-    app = Postroom.from_url(url, broker="memory:")
-    app.consumer("tasks", broker=None, poll=0.05, retry=ONCE)
-    return app
 
 
 def prepare(url):

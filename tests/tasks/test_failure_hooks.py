@@ -4,16 +4,14 @@ import asyncio
 from datetime import timedelta
 
 import pytest
-import sqlalchemy as sa
 
-from postroom import Inbox, Postroom, Query, RetryPolicy, Settings, State
+from postroom import Inbox, Postroom, Query, Settings, State
 from postroom.errors import DuplicateRisk, InvalidOperation
 from postroom.operations import Operations, ReplayControl, Selection
 from postroom.operations.changes.change import reporting_risks
+from tests.support.tasks import ONCE, Shop, application, run_all
 from tests.tasks.conftest import engine_url
-from tests.tasks.test_tasks import application, run_all
 
-ONCE = RetryPolicy(max_attempts=1)
 EVERYTHING = Selection()
 
 
@@ -26,47 +24,6 @@ def app(tmp_path, monkeypatch):
 @pytest.fixture
 def app_on_each(store_url):
     yield from application(engine_url(store_url))
-
-
-class Shop:
-    """A task that fails until it is fixed, and a hook that refunds."""
-
-    def __init__(self, app, **options):
-        self.app = app
-        self.broken = {"ship"}
-        self.effects = []
-        self.refunds = []
-        """The context of each run of the hook."""
-
-        @app.task(**{"retry": ONCE, "key": "customer", "transaction": False, **options})
-        def ship(customer: str):
-            self._do("ship", customer)
-
-        @ship.on_failure
-        def refund(context, _error, customer):
-            self.refunds.append(context)
-            self._do("refund", customer)
-
-        self.ship = ship
-
-    def _do(self, action, customer):
-        if action in self.broken:
-            raise RuntimeError(f"cannot {action}")
-        self.effects.append((action, customer))
-
-    def order(self, customer="ada@example.com", **options):
-        with self.app.begin() as session:
-            (call,) = self.ship.using(**options).defer(session, customer)
-        return call
-
-    def execute(self, sql, **values):
-        with self.app.begin() as session:
-            session.execute(sa.text(sql), values)
-
-    def as_in_release_0_4(self):
-        """Remove what that release did not record."""
-        self.execute("update postroom_outbox set error = 'RuntimeError' where state = 'dead'")
-        self.execute("delete from postroom_worker")
 
 
 def without_application():

@@ -13,6 +13,7 @@ import pytest
 from postroom import Query, State
 from postroom.abilities.workers import HandOver
 from postroom.drivers import open_store
+from tests.support.stopping import COMMAND, is_running, pids
 from tests.support.waiting import until
 from tests.tasks.conftest import engine_url
 
@@ -126,7 +127,6 @@ if __name__ == "__main__":
         for name in sys.argv[1:]:
             globals()[name].defer(session)
 """
-COMMAND = [sys.executable, "-m", "postroom", "--app", "shop:app"]
 
 
 def prepare(store_url, *tasks):
@@ -144,10 +144,6 @@ def workers(store_url, count, *tasks):
             yield
         finally:
             supervisor.terminate()
-
-
-def pids(name):
-    return Path(name).read_text().split() if Path(name).exists() else []
 
 
 async def finished_rows(store_url):
@@ -194,13 +190,6 @@ def test_a_hung_call_does_not_end_a_run_until_empty_early(tmp_path, monkeypatch)
     result = subprocess.run([*COMMAND, "run", "--until-empty"], check=False, timeout=120)
 
     assert (result.returncode, len(pids("chain"))) == (75, 30)
-
-
-def is_running(pid):
-    try:
-        return psutil.Process(pid).status() != psutil.STATUS_ZOMBIE
-    except psutil.NoSuchProcess:
-        return False
 
 
 @pytest.mark.timeout(400)

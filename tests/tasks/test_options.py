@@ -20,7 +20,13 @@ from postroom.errors import InvalidOperation, PutRefused, SettingsError
 from postroom.message import SENSITIVE
 from postroom.operations import Operations, Selection
 from postroom.testing.harness import Harness
-from tests.tasks.test_tasks import TWICE, app, effects, run_all, write  # noqa: F401 - a fixture
+from tests.support.tasks import (
+    TWICE,
+    app,  # noqa: F401 - a fixture
+    effects,
+    run_all,
+    write,
+)
 
 # ruff: noqa: F811
 

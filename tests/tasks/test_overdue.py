@@ -9,9 +9,9 @@ import pytest
 from postroom import Message, Query, State
 from postroom.operations import Operations
 from postroom.stores.overdue import KeyedRow, moves_by_key
+from tests.support.tasks import application, run_all
 from tests.support.waiting import until
 from tests.tasks.conftest import engine_url
-from tests.tasks.test_tasks import application, run_all
 
 
 @pytest.fixture

@@ -11,9 +11,8 @@ from postroom import Postroom
 from postroom._derived_ids import follow_up_id
 from postroom.operations import Operations
 from tests.cli.conftest import postgresql  # noqa: F401
+from tests.support.tasks import TWICE, Shop, application, run_all
 from tests.tasks.conftest import engine_url
-from tests.tasks.test_failure_hooks import Shop
-from tests.tasks.test_tasks import TWICE, application, run_all
 
 
 @pytest.fixture

@@ -10,10 +10,9 @@ from pathlib import Path
 import psutil
 import pytest
 
+from tests.support.running_tasks import defer
+from tests.support.stopping import application, is_running, on_linux, pids
 from tests.support.waiting import until
-from tests.tasks.test_hung_processes import is_running, pids
-from tests.tasks.test_running import defer
-from tests.tasks.test_stopping_handlers import application, on_linux
 
 pytestmark = [on_linux, pytest.mark.soak, pytest.mark.timeout(300)]
 

@@ -5,11 +5,10 @@ import multiprocessing
 import os
 import signal
 import subprocess
-import sys
 import threading
 import time
 from concurrent.futures import ProcessPoolExecutor, ThreadPoolExecutor
-from contextlib import asynccontextmanager, suppress
+from contextlib import suppress
 from types import SimpleNamespace
 
 import pytest
@@ -17,27 +16,18 @@ from asgiref.sync import sync_to_async
 from fastapi.concurrency import run_in_threadpool
 from sqlalchemy import event, text
 
-from postroom import Backoff, Postroom, RetryPolicy, State
+from postroom import Backoff, RetryPolicy, State
 from postroom.consumer.attempts import calls, stopping
 from postroom.process import replacement
 from postroom.process.handler_work import work_of
+from tests.support.running_tasks import defer, drained, rows
+from tests.support.stopping import application, on_linux, working
 from tests.support.waiting import until
-from tests.tasks.conftest import engine_url
-from tests.tasks.test_running import defer, drained, rows
-
-ONCE = RetryPolicy(max_attempts=1)
-on_linux = pytest.mark.skipif(sys.platform != "linux", reason="only Linux lists children")
 
 
 @pytest.fixture(autouse=True)
 def _interrupt_soon(monkeypatch):
     monkeypatch.setattr(stopping, "_RETURN_WITHIN", 0.1)
-
-
-def application(url):
-    app = Postroom.from_url(engine_url(url), broker="memory:")
-    app.consumer("tasks", broker=None, concurrency=1, poll=0.05, retry=ONCE)
-    return app
 
 
 @pytest.fixture
@@ -54,19 +44,6 @@ def checks(monkeypatch):
         stopping.HandlerStopper, "_check", lambda *arguments: made.append(check(*arguments))
     )
     return made
-
-
-@asynccontextmanager
-async def working(app):
-    stop = asyncio.Event()
-    async with app:
-        await app.store.migrate()
-        worker = asyncio.create_task(app.run_consumer(app.consumers[0], stop))
-        try:
-            yield
-        finally:
-            stop.set()
-            await worker
 
 
 def wait_for_cancellation(context):

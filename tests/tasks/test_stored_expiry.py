@@ -8,8 +8,8 @@ from postroom import Message, Query
 from postroom.connections import run
 from postroom.outcome import Retry
 from postroom.store import Kept
+from tests.support.tasks import application
 from tests.tasks.conftest import engine_url
-from tests.tasks.test_tasks import application
 
 
 @pytest.fixture

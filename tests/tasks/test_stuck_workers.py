@@ -20,9 +20,9 @@ from postroom import Message, Query, State
 from postroom.lab.servers.postgresql import free_port
 from postroom.operations import Operations
 from tests.cli.service import service
+from tests.support.stopping import is_running, pids
 from tests.support.waiting import until
 from tests.tasks.conftest import engine_url
-from tests.tasks.test_hung_processes import is_running, pids
 
 pytestmark = [pytest.mark.soak, pytest.mark.timeout(300)]
 

@@ -10,8 +10,7 @@ from postroom.errors import InvalidOperation
 from postroom.operations import Operations, Search, Selection
 from postroom.operations.lists import Lists
 from tests.cli.shop import Shop as Terminal
-from tests.tasks.test_failure_hooks import Shop
-from tests.tasks.test_tasks import application, run_all
+from tests.support.tasks import Shop, application, run_all
 
 
 @pytest.fixture

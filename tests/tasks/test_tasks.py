@@ -1,6 +1,5 @@
 """Declaring, deferring and running tasks."""
 
-import asyncio
 import gc
 import json
 import threading
@@ -18,15 +17,15 @@ from pydantic import BaseModel
 from sqlalchemy.ext.asyncio import create_async_engine
 from sqlalchemy.orm import Session
 
-from postroom import Backoff, Context, Postroom, Query, RetryPolicy, State
+from postroom import Context, Postroom, RetryPolicy, State
 from postroom.errors import InvalidMessage, SettingsError
 from postroom.integrations.flask import FlaskPostroom
 from postroom.message import SENSITIVE
 from postroom.testing.harness import Harness
-from tests.support.waiting import until
+from tests.support.tasks import TWICE, app, application, effects, run_all, write
 from tests.tasks.conftest import engine_url
 
-TWICE = RetryPolicy(max_attempts=2, backoff=Backoff(initial=timedelta(milliseconds=5)))
+__all__ = ["app"]
 
 
 class Address(BaseModel):
@@ -39,52 +38,8 @@ class Line:
 
 
 @pytest.fixture
-def app(tmp_path, monkeypatch):
-    monkeypatch.chdir(tmp_path)
-    yield from application(f"sqlite:///{tmp_path}/shop.db")
-
-
-@pytest.fixture
 def app_on_each(store_url):
     yield from application(engine_url(store_url))
-
-
-def application(url):
-    engine = sa.create_engine(url)
-    app = Postroom.from_engine(engine)
-    app.consumer("tasks", broker=None, poll="20ms")
-
-    async def migrate():
-        async with app:
-            await app.store.migrate()
-
-    asyncio.run(migrate())
-    with app.begin() as session:
-        session.execute(sa.text("create table effect (text varchar(200))"))
-    yield app
-    engine.dispose()
-
-
-def write(context, text):
-    context.connection.execute(sa.text("insert into effect values (:text)"), {"text": text})
-
-
-def effects(app):
-    with app.begin() as session:
-        return sorted(session.scalars(sa.text("select text from effect")))
-
-
-async def run_all(app, *, until_only=(State.DEAD, State.SCHEDULED)):
-    """Run the tasks until only rows in these states are left, and return those."""
-
-    async def is_done():
-        rows = await app.store.find(Query(), limit=100)
-        return all(row.state in until_only for row in rows)
-
-    async with app:
-        async with app.running_consumer(app.consumers[0]):
-            await until(is_done)
-        return await app.store.find(Query(), limit=100)
 
 
 async def test_tasks_commit_with_the_session_and_a_failed_one_runs_its_hook(app_on_each):

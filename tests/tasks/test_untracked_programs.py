@@ -14,11 +14,10 @@ from fastapi.concurrency import run_in_threadpool
 from postroom._internal.combinations import warn_once
 from postroom.consumer.attempts import stopping
 from postroom.operations import Operations
+from tests.support.running_tasks import defer, drained
+from tests.support.stopping import application, is_running, on_linux, working
+from tests.support.tasks import async_application
 from tests.support.waiting import until
-from tests.tasks.test_commit_time import async_application
-from tests.tasks.test_hung_processes import is_running
-from tests.tasks.test_running import defer, drained
-from tests.tasks.test_stopping_handlers import application, on_linux, working
 
 pytestmark = [on_linux, pytest.mark.soak]
 

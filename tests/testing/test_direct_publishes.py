@@ -10,8 +10,11 @@ from sqlalchemy import event, text
 from postroom import Message
 from postroom.brokers.memory import MemoryBroker
 from postroom.testing.dual_writes import DualWriteDetector
+from tests.integrations.conftest import simple as place  # noqa: F401
+from tests.integrations.conftest import template  # noqa: F401
+from tests.support.dual_writes import INSIDE, finds, ordering
+from tests.support.engines import engine  # noqa: F401
 from tests.support.servers import client
-from tests.testing.test_dual_writes import INSIDE, engine, finds, ordering, place, template  # noqa: F401
 
 # ruff: noqa: F811
 FINDING = f"message to orders {INSIDE}"

@@ -2,7 +2,7 @@
 
 import pytest
 
-from tests.integrations.test_django import Site, on_server
+from tests.support.django_site import Site, on_server
 from tests.support.postgresql import database
 from tests.support.servers import needed, postgresql_servers
 

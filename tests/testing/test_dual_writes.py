@@ -7,7 +7,7 @@ import smtplib
 import subprocess
 import sys
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import contextmanager, suppress
+from contextlib import suppress
 from http.client import HTTPConnection
 from unittest.mock import patch
 from urllib.request import urlopen
@@ -32,38 +32,16 @@ from postroom.integrations.celery import CeleryOutbox
 from postroom.testing.dual_writes import DualWriteDetector
 from postroom.testing.fixtures import no_dual_writes  # noqa: F401
 from postroom.testing.harness import Harness
-from tests.docs.test_docs import ROOT, environment
 from tests.integrations.conftest import Changed, Order, OrderPlaced, template  # noqa: F401
 from tests.integrations.conftest import simple as place  # noqa: F401
-from tests.integrations.test_app_put import engine  # noqa: F401
-from tests.integrations.test_asgi import TestClient
+from tests.support.asgi import TestClient
 from tests.support.avro_orders import order_class
+from tests.support.dual_writes import INSIDE, finds, ordering
+from tests.support.engines import engine  # noqa: F401
+from tests.support.manual import ROOT, environment
 from tests.testing.services import celery, host, reported, ship, smtp_host  # noqa: F401
 
 # ruff: noqa: F811, S113, S501
-INSIDE = "is sent inside a transaction, whose rollback would not undo it"
-
-
-@contextmanager
-def finds(*expected, **options):
-    """Expect a part of the source line, and the start of the text, for each finding."""
-    with (
-        pytest.raises(AssertionError, match=r"^dual writes") as caught,
-        DualWriteDetector(**options),
-    ):
-        yield
-    findings = reported(caught.value)
-    assert len(findings) == len(expected), caught.value
-    for (line, finding), (code, start) in zip(findings, expected, strict=True):
-        assert code in line
-        assert finding.startswith(start)
-
-
-@contextmanager
-def ordering(engine, order_id="1"):
-    with Session(engine) as session, session.begin():
-        session.add(Order(order_id))
-        yield session
 
 
 @pytest.fixture(params=[False, True], ids=["broker", "eager"])

@@ -20,7 +20,11 @@ from postroom.integrations.flask import FlaskPostroom
 from postroom.testing.handler_check import check_handler, check_handler_async
 from postroom.testing.harness import Harness
 from tests.integrations.conftest import Changed, Order, OrderChanged, OrderPlaced, place, template  # noqa: F401
-from tests.integrations.test_app_put import app, engine, on_sqlite  # noqa: F401
+from tests.support.engines import (
+    app,  # noqa: F401
+    engine,  # noqa: F401
+    on_sqlite,
+)
 from tests.testing.services import celery, host, reported, ship, smtp_host  # noqa: F401
 
 # ruff: noqa: F811, S113

@@ -19,8 +19,11 @@ from postroom.testing import fixtures
 from postroom.testing.harness import Harness
 from tests.cli.conftest import postgresql  # noqa: F401
 from tests.integrations.conftest import Changed, Order, OrderChanged, OrderPlaced, place, template  # noqa: F401
-from tests.integrations.test_app_put import engine, on_sqlite  # noqa: F401
-from tests.integrations.test_asgi import TestClient
+from tests.support.asgi import TestClient
+from tests.support.engines import (
+    engine,  # noqa: F401
+    on_sqlite,
+)
 
 # ruff: noqa: F811
 NO_BROKER = "amqp://127.0.0.1:1"

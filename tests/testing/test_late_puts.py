@@ -23,8 +23,11 @@ from postroom.integrations.flask import FlaskPostroom
 from postroom.integrations.sqlalchemy import SessionOutbox
 from postroom.testing.harness import Harness
 from tests.integrations.conftest import Changed, Order, OrderPlaced, place, template  # noqa: F401
-from tests.integrations.test_app_put import engine, on_sqlite  # noqa: F401
-from tests.integrations.test_asgi import TestClient
+from tests.support.asgi import TestClient
+from tests.support.engines import (
+    engine,  # noqa: F401
+    on_sqlite,
+)
 
 # ruff: noqa: F811
 pytestmark = on_sqlite

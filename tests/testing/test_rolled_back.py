@@ -15,7 +15,10 @@ from postroom.errors import SettingsError
 from postroom.integrations.flask import FlaskPostroom
 from postroom.testing.harness import Harness
 from tests.integrations.conftest import Changed, Order, OrderChanged, OrderPlaced, place, template  # noqa: F401
-from tests.integrations.test_app_put import engine, on_sqlite  # noqa: F401
+from tests.support.engines import (
+    engine,  # noqa: F401
+    on_sqlite,
+)
 
 # ruff: noqa: F811
 ROUTES = [Route(name="local", types=("shop.order-changed",), consumers=("mail",)), Route()]

@@ -11,8 +11,8 @@ from postroom.errors import StoreUnavailable
 from postroom.outcome import Dead, Retry
 from postroom.web.pages import actions
 from tests.operations.system import DAY
-from tests.operations.test_dead_groups import named
-from tests.operations.test_previews import keep
+from tests.support.dead_letters import named
+from tests.support.operating import keep
 from tests.support.waiting import until
 from tests.web.visitor import console_of, visiting
 

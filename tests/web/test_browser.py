@@ -1,62 +1,16 @@
 """The console in Chromium, on the shop of the demo."""
 
-import asyncio
 import re
-import shutil
-from contextlib import asynccontextmanager
 
 import pytest
-from playwright.async_api import async_playwright, expect
+from playwright.async_api import expect
 
 from postroom import Query, State
-from postroom.web import Console, User, server
 from postroom.web.demo import running_shop
-from postroom.web.token_login import TokenLogin
-from tests.support.servers import missing
+from tests.support.browser import browsing
 from tests.web.visitor import LISTS
 
 pytestmark = pytest.mark.slow
-
-FLAGS = [
-    "--disable-gpu",
-    "--disable-quic",
-    "--no-first-run",
-    "--disable-background-networking",
-    "--disable-component-update",
-    "--disable-sync",
-]
-TIMEOUT_MS = 60_000
-
-
-@asynccontextmanager
-async def browsing(shop):
-    """Serve the console, and yield a page that is signed in; the page must log no errors."""
-    chromium = shutil.which("chromium") or shutil.which("chromium-browser") or missing("Chromium")
-    login, stop = TokenLogin(User("alice", role="operator")), asyncio.Event()
-    console = Console(shop.postroom, *shop.consumers, authorize=login.authorize)
-    expect.set_options(timeout=TIMEOUT_MS)
-    with server.listen("127.0.0.1:0") as listener:
-        url = f"http://127.0.0.1:{listener.getsockname()[1]}/"
-        serving = asyncio.create_task(server.serve(console, listener, stop))
-        try:
-            async with async_playwright() as playwright:
-                browser = await playwright.chromium.launch(
-                    executable_path=chromium, args=FLAGS, chromium_sandbox=False
-                )
-                page = await browser.new_page(base_url=url)
-                page.set_default_timeout(TIMEOUT_MS)
-                errors, requests = [], []
-                page.on("console", lambda one: one.type == "error" and errors.append(one.text))
-                page.on("pageerror", lambda one: errors.append(one))  # noqa: PLW0108
-                page.on("request", lambda one: requests.append(one.url))
-                await page.goto(f"?token={login.token}")
-                yield page
-                await browser.close()
-        finally:
-            stop.set()
-            await serving
-    assert not errors
-    assert all(one.startswith(url) for one in requests)
 
 
 @pytest.mark.soak

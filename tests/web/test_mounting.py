@@ -12,8 +12,8 @@ from postroom import Message, Outboxes, Postroom, Settings
 from postroom.connections import run, sqlite3_transactions
 from postroom.outcome import Dead
 from postroom.store import Kept
-from tests.docs.test_docs import blocks
-from tests.integrations.test_asgi import TestClient
+from tests.support.asgi import TestClient
+from tests.support.manual import blocks
 from tests.web.visitor import console_of, visiting
 
 

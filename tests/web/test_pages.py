@@ -10,7 +10,6 @@ import pytest
 
 from postroom import Message, Postroom, Settings
 from postroom.codecs import encode
-from postroom.connections import run
 from postroom.errors import BrokerUnavailable, StoreUnavailable
 from postroom.operations import Selection
 from postroom.operations.payloads import Payload
@@ -19,17 +18,11 @@ from postroom.outcome import Dead, Retry
 from postroom.store import Failure, Kept
 from postroom.web import charts
 from tests.operations.system import DAY
-from tests.operations.test_dead_groups import named
-from tests.operations.test_passive import reject
+from tests.support.dead_letters import named, reject
 from tests.support.protobuf import protobuf_class
-from tests.web.visitor import LISTS, console_of, visiting
+from tests.web.visitor import LISTS, console_of, keep, visiting
 
 MARKUP = "\"'><x-bad onx=1>{{7*7}}</textarea>&lt;"
-
-
-def keep(system, *kept):
-    with system._begin() as connection:
-        run(connection, system.postroom.store.keep(kept))
 
 
 async def crawl(visitor):

@@ -10,8 +10,8 @@ from postroom.operations import Operations
 from postroom.operations.status.totals import ages
 from postroom.web.pages import actions
 from tests.brokers.rabbitmq import fixtures as rabbit
-from tests.operations.test_passive import GROUP, RABBITMQ, opened, reject
 from tests.support import rabbitmq
+from tests.support.dead_letters import GROUP, RABBITMQ, opened, reject
 from tests.web.visitor import LISTS, console_of, visiting
 
 

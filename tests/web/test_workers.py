@@ -12,9 +12,9 @@ from postroom.consumer import heartbeat
 from postroom.consumer.attempts import running
 from postroom.operations import Operations
 from postroom.stores.memory import MemoryStore
+from tests.support.browser import browsing
 from tests.support.waiting import until
 from tests.support.workers import attempt_at, record
-from tests.web.test_browser import browsing
 from tests.web.visitor import console_of, visiting
 
 MARKUP = "<img src=x onerror=alert(1)>\"'"

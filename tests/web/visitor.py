@@ -5,6 +5,7 @@ from html.parser import HTMLParser
 
 import httpx
 
+from postroom.connections import run
 from postroom.web import Console, User
 
 LISTS = ("", "search", "dead", "held", "scheduled", "workers", "doctor", "reconcile", "audit")
@@ -79,3 +80,8 @@ async def visiting(app, url="http://127.0.0.1/", **options):
         transport=transport, base_url=url, follow_redirects=True, **options
     ) as client:
         yield Visitor(client)
+
+
+def keep(system, *kept):
+    with system._begin() as connection:
+        run(connection, system.postroom.store.keep(kept))

@@ -16,8 +16,8 @@ from postroom.webhooks import Endpoint, WebhookFailed, WebhookSender
 from tests.consumer.conftest import SHORT
 from tests.support.certificates import certificates
 from tests.support.waiting import until
+from tests.support.webhooks import NEW, deliver, running, send
 from tests.webhooks.network import OK, Network
-from tests.webhooks.test_sending import NEW, deliver, running, send
 
 ALLOWED, PRIVATE = "127.0.1.1", "127.0.2.1"
 CLOSING = b"HTTP/1.1 204 OK\r\nconnection: close\r\n\r\n"

@@ -1,7 +1,6 @@
 """Incoming webhooks, signed by their senders' own libraries."""
 
 import asyncio
-import hmac
 import json
 import subprocess
 import sys
@@ -16,7 +15,6 @@ import pytest
 from fastapi import FastAPI
 from flask_sqlalchemy import SQLAlchemy
 from standardwebhooks import Webhook
-from stripe import WebhookSignature
 
 from postroom import Query, State
 from postroom.errors import SettingsError
@@ -32,9 +30,7 @@ from postroom.webhooks import (
     new_secret,
 )
 from tests.support.waiting import until
-
-SECRET = new_secret()
-BODY = '{"id": "evt_1",  "type": "paid", "name": "ü"}'
+from tests.support.webhooks import BODY, SECRET, github, stripe
 
 
 def standard(body=BODY, age=0, message_id="evt_1"):
@@ -45,18 +41,6 @@ def standard(body=BODY, age=0, message_id="evt_1"):
         "webhook-timestamp": str(at),
         "webhook-signature": f"v2,x {signature}",
     }
-
-
-def stripe(body=BODY, age=0):
-    at = int(time.time() - age)
-    header = f"t={at},v1=00,v1={WebhookSignature._compute_signature(f'{at}.{body}', SECRET)}"
-    assert WebhookSignature.verify_header(body, header, SECRET, tolerance=None)
-    return {"Stripe-Signature": header}
-
-
-def github(body=BODY, event="paid"):
-    signature = "sha256=" + hmac.digest(SECRET.encode(), body.encode(), "sha256").hex()
-    return {"x-hub-signature-256": signature, "x-github-event": event, "x-github-delivery": "evt_1"}
 
 
 SIGNERS = {StandardWebhooks: standard, Stripe: stripe, GitHub: github}

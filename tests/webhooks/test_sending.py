@@ -2,7 +2,7 @@
 
 import asyncio
 import threading
-from contextlib import asynccontextmanager, suppress
+from contextlib import suppress
 from datetime import timedelta
 from types import SimpleNamespace
 
@@ -15,44 +15,10 @@ from postroom.errors import HandlerTimeout, InvalidMessage, SettingsError
 from postroom.operations import Operations
 from postroom.outcome import Dead
 from postroom.testing.clock import ManualClock
-from postroom.testing.harness import Harness
-from postroom.webhooks import Endpoint, WebhookFailed, WebhookSender, new_secret
-from tests.consumer.conftest import SHORT, OrderPlaced
+from postroom.webhooks import Endpoint, WebhookFailed, WebhookSender
+from tests.consumer.conftest import SHORT
 from tests.support.waiting import until
-
-OLD, NEW = new_secret(), new_secret()
-PUBLIC = "93.184.216.34"
-
-
-def endpoint(name, **options):
-    return Endpoint(
-        name, f"https://ann:pass%40word@{name}.test:8443/token?a=b", f"{OLD} {NEW}", **options
-    )
-
-
-def sender(app, respond, **options):
-    defaults = {"resolver": lambda _: [PUBLIC], "lookup": endpoint, "retry": SHORT}
-    return WebhookSender(app, transport=lambda: httpx.MockTransport(respond), **defaults | options)
-
-
-def send(app, webhooks, number=1, to="crm"):
-    with app.begin() as session:
-        return webhooks.send(session, OrderPlaced("ü", number), to=to)
-
-
-async def deliver(app, webhooks, **options):
-    with Harness(app) as outbox:
-        messages = send(app, webhooks, **options)
-        await outbox.drain_async()
-    return messages
-
-
-@asynccontextmanager
-async def running(app):
-    async with app:
-        await app.store.migrate()
-        async with app.running_consumer(app.consumers[0]):
-            yield
+from tests.support.webhooks import NEW, OLD, PUBLIC, deliver, endpoint, running, send, sender
 
 
 async def test_the_reference_library_accepts_either_secret(make_app):

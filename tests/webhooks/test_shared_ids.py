@@ -11,9 +11,9 @@ from postroom import Postroom, Query, Settings
 from postroom.testing.harness import Harness
 from postroom.webhooks import GitHub, Stripe, WebhookReceiver
 from tests.consumer.postgresql import SERVERS, postgresql_billing
-from tests.consumer.test_without_inbox import billing  # noqa: F401 - a fixture
 from tests.support.waiting import until
-from tests.webhooks.test_receiving import SECRET, github, stripe
+from tests.support.webhooks import SECRET, github, stripe
+from tests.support.without_inbox import billing  # noqa: F401 - a fixture
 
 BODIES = ['{"app": 1}', '{"app": 2}', '{"app": 3}']
 

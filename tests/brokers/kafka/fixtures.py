@@ -30,6 +30,7 @@ from postroom.broker import Delivery
 from postroom.brokers.kafka import KafkaBroker
 from postroom.brokers.kafka.mapping import REASON, message_of
 from postroom.brokers.kafka.offsets import committed_offsets
+from postroom.brokers.kafka.partition import Partition, Received
 from postroom.errors import BrokerError
 from postroom.message import Message
 from tests.support import waiting
@@ -222,3 +223,19 @@ async def delete_topic(servers: str, topic: str) -> None:
     async with asyncio.timeout(20):
         while _seen(admin, topic):
             await asyncio.sleep(0.02)
+
+
+def record(offset: int, key: bytes | None = None) -> Received:
+    return Received(
+        offset=offset,
+        message=Message(id=str(offset), type="t", payload=b""),
+        key=key,
+        value=b"",
+        headers=[],
+    )
+
+
+def partition(start: int | None = None, seen: int = 0) -> Partition:
+    made = Partition(topic="t", number=0, start=start, seen=seen, ahead=1000)
+    made.reserved = 2**40
+    return made

@@ -5,28 +5,11 @@ from hypothesis import strategies as st
 
 from postroom.brokers.kafka.partition import (
     Partition,
-    Received,
     commit_metadata,
     delivered_below,
     is_stale_commit,
 )
-from postroom.message import Message
-
-
-def record(offset: int, key: bytes | None = None) -> Received:
-    return Received(
-        offset=offset,
-        message=Message(id=str(offset), type="t", payload=b""),
-        key=key,
-        value=b"",
-        headers=[],
-    )
-
-
-def partition(start: int | None = None, seen: int = 0) -> Partition:
-    made = Partition(topic="t", number=0, start=start, seen=seen, ahead=1000)
-    made.reserved = 2**40
-    return made
+from tests.brokers.kafka.fixtures import partition, record
 
 
 @given(st.permutations(range(8)), st.integers(0, 8), st.integers(1, 50))

@@ -6,7 +6,7 @@ import pytest
 
 from postroom import Source
 from postroom.brokers.kafka.poller import Poller
-from tests.brokers.kafka.test_kafka_partition import partition, record
+from tests.brokers.kafka.fixtures import partition, record
 
 
 @pytest.mark.parametrize(

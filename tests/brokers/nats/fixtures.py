@@ -14,7 +14,7 @@ from postroom.brokers.nats import NatsBroker
 from postroom.errors import BrokerError
 from postroom.lab.servers.proxy import Proxy
 from postroom.message import Message
-from tests.support.nats import Sandbox
+from tests.support.nats import Sandbox, sandbox
 
 TIMEOUT = timedelta(seconds=10)
 SHORT = timedelta(seconds=1)
@@ -91,3 +91,11 @@ async def receive(box: AsyncIterator[Delivery], *, within: float = 15) -> Delive
     """Return the next delivery, or fail if none comes."""
     async with asyncio.timeout(within):
         return await anext(box)
+
+
+@pytest.fixture
+async def theirs(jetstream):
+    stream = sandbox(jetstream.url)
+    await stream.make(f"{stream.stream}.>")
+    yield stream
+    await stream.remove()

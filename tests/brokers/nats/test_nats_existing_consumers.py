@@ -9,9 +9,8 @@ from postroom.brokers.nats import NatsBroker
 from postroom.brokers.nats.mapping import ParsedMessage
 from postroom.errors import RefusedForGood, RefusedForNow, SettingsError, TopologyMissing
 from postroom.message import FIELDS
-from tests.brokers.nats.fixtures import broker, client, outcome, topic
+from tests.brokers.nats.fixtures import broker, client, outcome, theirs, topic
 from tests.brokers.nats.own_server import own, running
-from tests.brokers.nats.test_nats_sources import theirs
 from tests.brokers.producing import (
     PAID,
     UNSUPPORTED,

@@ -13,21 +13,13 @@ from postroom.errors import (
     SettingsError,
     TopologyMissing,
 )
-from tests.brokers.nats.fixtures import client, kinds, message, outcome, receive
+from tests.brokers.nats.fixtures import client, kinds, message, outcome, receive, theirs
 from tests.brokers.nats.own_server import running
-from tests.support.nats import Sandbox, sandbox
+from tests.support.nats import Sandbox
 
-__all__ = ["client"]
+__all__ = ["client", "theirs"]
 
 GROUPS = {"billing": ["Order Placed"]}
-
-
-@pytest.fixture
-async def theirs(jetstream):
-    stream = sandbox(jetstream.url)
-    await stream.make(f"{stream.stream}.>")
-    yield stream
-    await stream.remove()
 
 
 @pytest.fixture

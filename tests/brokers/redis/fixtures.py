@@ -2,6 +2,7 @@
 
 import asyncio
 import json
+import re
 import socket
 import sys
 from asyncio.subprocess import PIPE, Process
@@ -29,6 +30,7 @@ LEASE = timedelta(seconds=1)
 Client = Callable[..., RedisBroker]
 Serve = Callable[..., RedisServer]
 Box = AsyncIterator[Delivery]
+PAGE = Path(__file__).parents[3] / "docs/drivers/redis.md"
 
 
 def do(url: str, *commands: Iterable[str | bytes | int]) -> list[Any]:
@@ -201,3 +203,9 @@ async def opened(client: Client, url: str, **options: Any) -> RedisBroker:
     broker = client(url, **{"missing_stream": "create", **options})
     await broker.open()
     return broker
+
+
+def rights(who: str) -> list[str]:
+    """Return what the page says that this user needs."""
+    [row] = re.findall(rf"^\| {who} \| (.+) \|$", PAGE.read_text(), flags=re.MULTILINE)
+    return re.findall(r"\+[a-z|]+", row.replace("\\|", "|"))

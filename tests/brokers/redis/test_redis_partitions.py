@@ -13,8 +13,7 @@ from postroom.testing.conformance.broker_stage import SOON, drain, receive
 from postroom.testing.conformance.broker_suite import BrokerSuite
 from postroom.testing.conformance.partition_suite import KEYS, PartitionSuite
 from tests.brokers.partitioned import ManyPartitions
-from tests.brokers.redis.fixtures import TOPIC, ask, forget, ids, message, outcome
-from tests.brokers.redis.test_redis_rights import rights
+from tests.brokers.redis.fixtures import TOPIC, ask, forget, ids, message, outcome, rights
 from tests.support.waiting import until
 
 

@@ -1,21 +1,11 @@
 """The rights that the page of the driver names are enough, and are those that it names."""
 
-import re
 from datetime import timedelta
-from pathlib import Path
 
 import pytest
 
-from tests.brokers.redis.fixtures import TOPIC, Client, Serve, ask, message, outcome
+from tests.brokers.redis.fixtures import TOPIC, Client, Serve, ask, message, outcome, rights
 from tests.support.waiting import until
-
-PAGE = Path(__file__).parents[3] / "docs/drivers/redis.md"
-
-
-def rights(who: str) -> list[str]:
-    """Return what the page says that this user needs."""
-    [row] = re.findall(rf"^\| {who} \| (.+) \|$", PAGE.read_text(), flags=re.MULTILINE)
-    return re.findall(r"\+[a-z|]+", row.replace("\\|", "|"))
 
 
 @pytest.fixture

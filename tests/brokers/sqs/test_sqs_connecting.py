@@ -9,7 +9,7 @@ from postroom.brokers.sqs import SqsBroker
 from postroom.drivers import open_broker
 from postroom.errors import BrokerUnavailable, SettingsError
 from tests.brokers.sqs.fixtures import error, new_session
-from tests.brokers.test_forks import in_child, preloaded
+from tests.support.forks import in_child, preloaded
 from tests.support.servers import needed, sqs_servers
 
 

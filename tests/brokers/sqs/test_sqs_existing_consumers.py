@@ -23,8 +23,7 @@ from tests.brokers.producing import (
     stored,
 )
 from tests.brokers.sqs.fixtures import error, publish, text_attributes
-from tests.brokers.sqs.test_sqs_mapping import ENVELOPE
-from tests.brokers.sqs.test_sqs_sources import create, reader
+from tests.support.sqs import ENVELOPE, create, reader
 
 TYPED = {"severity": 20, "rate": Decimal("0.25"), "digest": b"\xff\0"}
 ATTRIBUTES = {

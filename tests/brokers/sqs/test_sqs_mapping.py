@@ -9,24 +9,10 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from postroom.brokers.sqs import mapping
-from postroom.brokers.sqs.names import Names
 from postroom.errors import RefusedForGood
 from tests.brokers.producing import text_headers
 from tests.brokers.sqs.fixtures import message, text_attributes
-
-NAMES = Names(prefix="", queues=(), fifo=True)
-[SOURCE] = NAMES.sources("billing", ["orders", "shop.paid"])
-ENVELOPE = {
-    "Type": "Notification",
-    "MessageId": "sns-1",
-    "TopicArn": f"arn:aws:sns:eu-west-1:111122223333:{NAMES.sns_topic('shop.paid')}",
-    "Message": "{}",
-}
-
-
-def decode(body, attributes=None):
-    raw = {"MessageId": "sqs-1", "Body": body, "MessageAttributes": attributes or {}}
-    return mapping.decode(raw, SOURCE)[0]
+from tests.support.sqs import ENVELOPE, decode
 
 
 def test_the_wire_format_is_stable():

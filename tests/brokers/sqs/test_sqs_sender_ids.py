@@ -19,7 +19,7 @@ from postroom.store import Kept, Query
 from postroom.stores.sqlite import SqliteStore
 from postroom.testing.conformance.broker_stage import receive
 from tests.brokers.sqs.fixtures import message, subscribe, text_attributes
-from tests.brokers.sqs.test_sqs_mapping import ENVELOPE, decode
+from tests.support.sqs import ENVELOPE, decode
 from tests.support.waiting import until
 
 MASSTRANSIT = {"Content-Type": "application/vnd.masstransit+json"}

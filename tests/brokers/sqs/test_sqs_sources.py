@@ -9,28 +9,9 @@ from postroom.brokers.sqs import SqsBroker
 from postroom.errors import InvalidOperation, SettingsError, TopologyMissing
 from postroom.testing.conformance.broker_stage import receive
 from tests.brokers.sqs.fixtures import error, message, publish, subscribe
-from tests.brokers.sqs.test_sqs_mapping import ENVELOPE
+from tests.support.sqs import ENVELOPE, create, reader
 
 GROUPS = {"billing": ["orders"]}
-
-
-def create(account, name, *bodies, **attributes):
-    is_fifo = name.endswith(".fifo")
-    if is_fifo:
-        attributes |= {"FifoQueue": "true", "ContentBasedDeduplication": "true"}
-    account.sqs.create_queue(QueueName=account.prefix + name, Attributes=attributes)
-    url = account.url(name)
-    for body in bodies:
-        group = {"MessageGroupId": "k"} if is_fifo else {}
-        account.sqs.send_message(QueueUrl=url, MessageBody=body, **group)
-    return url
-
-
-async def reader(account, queue, *, broker_retries=False):
-    broker = await account.broker(queues=(), declare=True)
-    broker.set_source("billing", Source(queue=queue), broker_retries=broker_retries)
-    broker.know_topics(["orders"], group="billing")
-    return broker
 
 
 async def test_a_fifo_queue_is_sampled_and_read_as_it_is(sqs):

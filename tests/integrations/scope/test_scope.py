@@ -11,8 +11,8 @@ from tests.integrations.conftest import _places
 from tests.integrations.scope import on_django
 from tests.integrations.scope.on_sqlalchemy import OnFlask, OnSqlalchemy
 from tests.integrations.scope.rule import FEATURE_PATHS, PATHS, Scenario
-from tests.integrations.test_django import SQLITE, on_mysql, on_server
 from tests.support import mysql, postgresql
+from tests.support.django_site import SQLITE, on_mysql, on_server
 from tests.support.servers import needed, postgresql_servers
 
 PLACES = [_places()[index] for index in (0, 1, 3)]

@@ -1,6 +1,6 @@
 """Fixtures for the MySQL store, and a plain caller that runs its statements."""
 
-from contextlib import ExitStack, asynccontextmanager
+from contextlib import ExitStack, asynccontextmanager, contextmanager
 from datetime import timedelta
 from functools import cache
 
@@ -10,11 +10,12 @@ import pytest
 from pymysql.constants.CLIENT import MULTI_STATEMENTS
 
 from postroom.connections.paramstyle import translate
+from postroom.lab.servers import mysql
 from postroom.stores.mysql import MysqlStore, Timeouts
 from postroom.testing.clock import ManualClock
 from postroom.testing.conformance.stage import Stage, StoreHooks
 from tests.support.mysql import connect_arguments, database
-from tests.support.servers import mysql_servers, needed
+from tests.support.servers import missing, mysql_servers, needed
 
 SERVERS = needed(mysql_servers(), "MySQL")
 BOTH = needed(mysql_servers(), "MySQL", all_versions=True)
@@ -35,6 +36,9 @@ _TABLES = (
     "worker",
     "cancel",
 )
+FLAVOURS = [
+    pytest.param(one, marks=[pytest.mark.soak, pytest.mark.server]) for one in ("mysql", "mariadb")
+]
 
 
 def script(url, sql):
@@ -130,3 +134,15 @@ async def transaction(url, **options):
         await connection.commit()
     finally:
         await connection.ensure_closed()
+
+
+@contextmanager
+def own_server(flavour, **options):
+    if flavour not in mysql.installed():
+        missing(flavour)
+    server = mysql.MysqlServer(mysql.installed()[flavour], **options)
+    try:
+        server.start()
+        yield server
+    finally:
+        server.remove()

@@ -14,22 +14,24 @@ import pytest
 from postroom import Inbox
 from postroom.connections import mysql_transactions
 from postroom.errors import StoreError, StoreUnavailable
-from postroom.lab.servers import mysql
 from postroom.lab.servers.proxy import Proxy
 from postroom.outcome import Retry
 from postroom.store import Kept
 from postroom.stores.mysql import MysqlStore, Timeouts
 from postroom.stores.mysql.connection import MysqlConnection, log_in
 from postroom.testing.conformance.stage import message, sent
-from tests.stores.mysql.fixtures import BOTH, SERVERS, script, stage_on, transaction
-from tests.stores.mysql.test_mysql_locking import expected, prepare, relay_and_operate
+from tests.stores.mysql.fixtures import (
+    BOTH,
+    FLAVOURS,
+    SERVERS,
+    own_server,
+    script,
+    stage_on,
+    transaction,
+)
 from tests.support.certificates import certificates
 from tests.support.mysql import connect_arguments, database, query
-from tests.support.servers import missing
-
-FLAVOURS = [
-    pytest.param(one, marks=[pytest.mark.soak, pytest.mark.server]) for one in ("mysql", "mariadb")
-]
+from tests.support.store_writes import expected, prepare, relay_and_operate
 
 
 @pytest.fixture(params=SERVERS)
@@ -275,18 +277,6 @@ async def test_sessions_may_start_in_another_sql_dialect(server, empty_tables, m
             assert await run(statement) == 1, statement.name
         # ORACLE includes SIMULTANEOUS_ASSIGNMENT, which must not change the count.
         assert await run(store.start("billing", "a", 1, most=1)) == 0
-
-
-@contextmanager
-def own_server(flavour, **options):
-    if flavour not in mysql.installed():
-        missing(flavour)
-    server = mysql.MysqlServer(mysql.installed()[flavour], **options)
-    try:
-        server.start()
-        yield server
-    finally:
-        server.remove()
 
 
 @pytest.mark.parametrize("flavour", FLAVOURS)

@@ -9,8 +9,7 @@ from postroom.lab.servers.proxy import Proxy
 from postroom.operations.status.failover import failover_notices
 from postroom.relay.server_watch import ServerWatch
 from postroom.stores.mysql import MysqlStore
-from tests.stores.mysql.fixtures import script, stage_on
-from tests.stores.mysql.test_mysql_connecting import FLAVOURS, own_server
+from tests.stores.mysql.fixtures import FLAVOURS, own_server, script, stage_on
 from tests.support.mysql import query
 from tests.support.waiting import until
 

@@ -12,15 +12,15 @@ import pytest
 from postroom.errors import StoreUnavailable
 from postroom.message import State
 from postroom.statement import Statement
-from postroom.store import Failure, Kept, Query, inbox_route
+from postroom.store import Kept, Query
 from postroom.stores.mysql.connection import MysqlConnection
 from postroom.testing.conformance.stage import ALL, SECOND, dead, message, retry, sent
 from tests.stores.mysql.fixtures import BOTH, stage_on, transaction
 from tests.support.mysql import query
+from tests.support.store_writes import expected, prepare, relay_and_operate
 from tests.support.waiting import until
 
 IMPATIENT = "set session innodb_lock_wait_timeout = 1"
-SHIPPING = inbox_route("shipping")
 
 
 @pytest.fixture(params=BOTH)
@@ -39,65 +39,6 @@ def neighbours(stage, mark):
     ids = [f"{one}{mark}" for one in ("", "0", "1", "2", "3", "due", "z")]
     puts = [message(one, key="k") for one in ids]
     return [*puts, message(f"later{mark}", key="k", deliver_at=later), message(f"no key{mark}")]
-
-
-async def relay_and_operate(stage, rows):
-    """Run every kind of write that the store has; return what each did."""
-    store, now = stage.store, stage.clock.now()
-    operator = {"limit": ALL, "actor": "", "dry_run": False}
-    lanes = await stage.lease(routes={"default": True, SHIPPING: True})
-
-    async def ready():
-        return [e for e in await stage.read(lanes) if e.message.id in rows]
-
-    head, *rest = await ready()
-    await stage.settle(lanes, retry(head))
-    done = {"held": await store.hold(lanes, rest)}
-    stage.clock.advance(2)
-    swept = await store.sweep(lanes, limit=ALL, orphans=True)
-    done["swept"] = swept.due, swept.scheduled
-    await stage.settle(lanes, dead(head, blocks=True))
-    done["released"] = await store.release(Query(ids=rows), **operator)
-    await store.sweep(lanes, limit=ALL, orphans=True)
-    done["sent"] = len(await stage.settle(lanes, *map(sent, await ready())))
-    done["replayed"] = await stage.replay(Query(ids=rows, states=[State.SENT]))
-    *kept, last = await ready() or [None]
-    done["deleted"] = len(await stage.settle(lanes, sent(last), keep=False)) if last else 0
-    await stage.settle(lanes, *map(sent, kept))
-    done["discarded"] = await store.discard(Query(ids=rows), **operator)
-    failure = Failure(message_id="0", route="default", at=now, outcome="dead", error="")
-    await store.record_failures([failure] * 21)
-    before = now + 9 * SECOND
-    done["pruned"] = await store.prune(sent_before=before, inbox_before=before, **operator)
-    await store.give(lanes)
-    await store.leave("relay-1")
-    return done
-
-
-async def prepare(stage, count):
-    rows = [str(number) for number in range(count)]
-    due = message("due", deliver_at=stage.clock.now() + SECOND)
-    await stage.put(*(message(one, key="k") for one in rows), due)
-    for statement in (
-        stage.store.mark("shipping", "old"),
-        stage.store.start("shipping", "old", 1, most=1),
-        stage.store.advance("shipping", "old", 1),
-    ):
-        await stage.run(statement)
-    return [*rows, "due"]
-
-
-def expected(count):
-    return {
-        "held": count - 1,
-        "swept": (1, 1),
-        "released": 1,
-        "sent": count,
-        "replayed": count,
-        "deleted": 1,
-        "discarded": 1,
-        "pruned": (count - 1, 1),
-    }
 
 
 @pytest.mark.soak_cases("1", "500")

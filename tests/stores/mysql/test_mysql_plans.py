@@ -10,14 +10,10 @@ from postroom.store import Query
 from postroom.testing.conformance.stage import dead, message, retry, sent
 from tests.stores.mysql.fixtures import BOTH, script, stage_on
 from tests.support.mysql import database
+from tests.support.mysql_plans import NUMBERS, rows_read
 
 ROWS = 5_000
 """Rows in each state."""
-_NUMBERS = """(
-    with digit (d) as (select * from json_table('[0,1,2,3,4,5,6,7,8,9]', '$[*]'
-        columns (d int path '$')) as digits)
-    select a.d * 1000 + b.d * 100 + c.d * 10 + e.d as n from digit a, digit b, digit c, digit e
-) as numbers"""
 
 
 def fill(url, now):
@@ -44,19 +40,12 @@ def fill(url, now):
         parked
         + "".join(
             f"{insert} select concat('{state}', n), mod(n, 2), '', '', '', '{state}', {values} "
-            f"from {_NUMBERS} where n < {ROWS};"
+            f"from {NUMBERS} where n < {ROWS};"
             for state, values in columns.items()
         )
         + "insert into postroom_inbox (message_key, consumer, message_id, handled_at) "
-        f"select unhex(sha2(n, 256)), 'shipping', n, {now} + n from {_NUMBERS};",
+        f"select unhex(sha2(n, 256)), 'shipping', n, {now} + n from {NUMBERS};",
     )
-
-
-async def rows_read(store):
-    """Return how many index entries and rows the store's only connection has read."""
-    status = "show session status where variable_name rlike '^Handler_(read|icp_attempts)'"
-    rows = await store._pool.run(None, lambda tx: tx.fetch(status, {}))
-    return sum(int(count) for _, count in rows)
 
 
 @pytest.mark.parametrize("analyzed", [False, pytest.param(True, marks=pytest.mark.soak)])

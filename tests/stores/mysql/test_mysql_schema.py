@@ -15,8 +15,8 @@ from postroom.store import Kept, Query
 from postroom.stores.mysql import MysqlStore
 from postroom.testing.conformance.stage import SECOND, message
 from tests.stores.mysql.fixtures import SERVERS, script, stage_on, transaction
-from tests.stores.mysql.test_mysql_locking import expected, prepare, relay_and_operate
 from tests.support.mysql import database
+from tests.support.store_writes import expected, prepare, relay_and_operate
 
 PAGE = Path(__file__).parents[3] / "docs" / "drivers" / "mysql.md"
 STATEMENTS = MysqlStore("mysql://user@host/database").schema().split(";\n")[1:10]

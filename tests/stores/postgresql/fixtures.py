@@ -9,6 +9,7 @@ from datetime import timedelta
 from typing import Any
 
 import asyncpg
+import psycopg
 
 from postroom._internal.clock import Clock
 from postroom.connections.paramstyle import bind
@@ -224,3 +225,10 @@ async def expire(sandbox: StoreFixture, store: PostgresqlStore, relay: str) -> l
     await lease(store, relay)
     sandbox.clock.advance(RENEWAL)
     return await lease(store, relay)
+
+
+async def hide_start_position(url):
+    """Replace the shutdown checkpoint, which shows where the log ended at the server's start."""
+    is_newer = "select checkpoint_time > pg_postmaster_start_time() from pg_control_checkpoint()"
+    with psycopg.connect(url, autocommit=True) as connection:
+        await until(lambda: connection.execute("checkpoint").execute(is_newer).fetchone()[0])

@@ -14,7 +14,7 @@ from postroom.stores.postgresql import PostgresqlStore
 from postroom.stores.postgresql.low_water_marks import Marks
 from postroom.stores.postgresql.names import identifier
 from tests.stores.postgresql.fixtures import Plant, StoreFixture, lease, put, sent
-from tests.stores.postgresql.test_postgresql_marks import AT_ONCE
+from tests.support.postgresql_plans import AT_ONCE
 
 WRITERS, KEYS = 8, 200
 CHANGE = "update aggregate set version = version + 1 where key = $1 returning version"

@@ -34,7 +34,7 @@ from tests.stores.postgresql.fixtures import (
     run,
     sent,
 )
-from tests.stores.test_search import DOWNGRADE
+from tests.support.tables import DOWNGRADE
 
 PAGE = Path(__file__).parents[3] / "docs/drivers/postgresql.md"
 EXPIRED_CLAIM = """

@@ -8,22 +8,13 @@ import pytest
 from postroom.message import State
 from postroom.stores.postgresql.names import identifier
 from postroom.stores.rows import digest
-from tests.stores.explaining import NO_AUTOVACUUM, buffers, nodes, seen
+from tests.stores.explaining import NO_AUTOVACUUM, buffers, seen
 from tests.stores.postgresql.fixtures import ALL, ids, lease, message, run, sent
-from tests.stores.postgresql.test_postgresql_plans import LATER, rows
+from tests.support.postgresql_plans import LATER, rows, rows_read
 
 __all__ = ["seen"]
 
 DAY = timedelta(days=1)
-
-
-def rows_read(*plans):
-    return sum(
-        (node["Actual Rows"] + node.get("Rows Removed by Filter", 0)) * node["Actual Loops"]
-        for plan in plans
-        for node in nodes(plan)
-        if node.get("Relation Name") == "postroom_outbox" and "Scan" in node["Node Type"]
-    )
 
 
 @pytest.mark.parametrize("due", ["1", "n"], ids=["tied", "spread"])

@@ -8,7 +8,7 @@ import pytest
 from postroom.stores.postgresql.low_water_marks import Candidate, Snapshot
 from tests.stores.pgbouncer import pooled
 from tests.stores.postgresql.fixtures import LEASE, RENEWAL, lease, message, put, sent
-from tests.stores.postgresql.test_postgresql_marks import lost, mark
+from tests.support.postgresql_plans import lost, mark
 
 GAP = 1_000
 NO_HOLDERS = ("sequence-holders", "locktype = 'relation'", "false")

@@ -6,7 +6,7 @@ from typing import Any
 import asyncpg
 import pytest
 
-from postroom.lane import Lane, lane_of
+from postroom.lane import Lane
 from postroom.outcome import Dead, Retry, Settled
 from postroom.store import Query
 from postroom.stores.postgresql import PostgresqlStore, reading
@@ -18,33 +18,18 @@ from tests.stores.postgresql.fixtures import (
     SECOND,
     Plant,
     StoreFixture,
-    ids,
     lease,
     message,
     put,
     sent,
     waiting,
 )
+from tests.support.postgresql_plans import AT_ONCE, lost, mark
 
-AT_ONCE: Plant = ("own-transaction", "cast(cast(pg_current_xact_id() as text) as bigint)", "0")
-"""Raises the mark without waiting for older transactions."""
 NEWEST: Plant = ("read", "pg_snapshot_xmin(", "pg_snapshot_xmax(")
 """Takes the newest transaction for the oldest."""
 UNTOLD = "nudges = lane.nudges + 1"
 """Where the owner is told that something became ready below its mark."""
-
-
-async def lost(sandbox: StoreFixture, store: PostgresqlStore, lanes: list[Lane]) -> list[str]:
-    """Return the ids of ready rows that reads do not see."""
-    seen = ids(await sandbox.look(store, lanes))
-    rows = await sandbox.sql("select id from postroom_outbox where state = 'ready' order by seq")
-    return [row["id"] for row in rows if row["id"] not in seen]
-
-
-def mark(store: PostgresqlStore, lanes: list[Lane]) -> int:
-    """Return how high the mark of the lane of key `k` is."""
-    (known,) = store._marks.of(lane for lane in lanes if lane.number == lane_of("k", ""))
-    return known.place
 
 
 # Not for long: its transaction holds back the marks of all who use the server.

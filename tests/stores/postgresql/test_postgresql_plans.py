@@ -22,6 +22,7 @@ from postroom.stores.postgresql.names import identifier
 from tests.stores.explaining import NO_AUTOVACUUM, Seen, buffers, nodes, seen
 from tests.stores.postgresql.fixtures import SECOND, StoreFixture, drop, lease, sent
 from tests.support.postgresql import database
+from tests.support.postgresql_plans import LATER, rows
 from tests.support.servers import Server, needed, postgresql_servers
 from tests.support.waiting import until
 
@@ -29,34 +30,12 @@ pytestmark = [pytest.mark.soak, pytest.mark.xdist_group("plans")]
 
 __all__ = ["seen"]
 
-FILL = """
-insert into postroom_outbox
-    (id, lane, key, type, topic, payload, state, settled_at, due_at, blocks, expires_at)
-select gen_random_uuid()::text, {lane}, {key}, 't', 't', '\\x00', '{state}', {settled}, {due},
-    {blocks}, {expires}
-from generate_series(1, {count}) as n
-"""
 FULL = 60_000
 """Rows that were sent."""
-LATER = 4_000_000_000_000_000
 READ = 500
 """Buffers that one read of a hundred rows may take."""
 WRITTEN = 40
 """Buffers that changing one row may take, with all its indexes."""
-
-
-def rows(count: int, **given: object) -> str:
-    """Return the statement that adds that many rows."""
-    defaults: dict[str, object] = {
-        "lane": "n % 64",
-        "key": "'key-' || n",
-        "state": "sent",
-        "settled": "null",
-        "due": "null",
-        "blocks": "false",
-        "expires": "null",
-    }
-    return FILL.format(**(defaults | given), count=count)
 
 
 async def fill(url: str, schema: str, statistics: str) -> None:

@@ -17,6 +17,7 @@ from postroom.cli.debezium_setup import connector, setup_sql, wait_until_publish
 from postroom.errors import OperationError
 from postroom.lab.servers import postgresql
 from postroom.stores.postgresql import PostgresqlStore
+from tests.stores.postgresql.fixtures import hide_start_position
 from tests.support.servers import Server, needed
 from tests.support.waiting import until
 
@@ -27,13 +28,6 @@ VERSIONS = [
     for number, folder in enumerate(postgresql.installed())
     if (folder / "pg_recvlogical").exists()
 ]
-
-
-async def hide_start_position(url):
-    """Replace the shutdown checkpoint, which shows where the log ended at the server's start."""
-    is_newer = "select checkpoint_time > pg_postmaster_start_time() from pg_control_checkpoint()"
-    with psycopg.connect(url, autocommit=True) as connection:
-        await until(lambda: connection.execute("checkpoint").execute(is_newer).fetchone()[0])
 
 
 class Slot:

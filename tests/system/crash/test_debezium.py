@@ -3,110 +3,32 @@
 import asyncio
 import json
 import os
-import sys
 from contextlib import ExitStack
 from dataclasses import replace
-from datetime import timedelta
 from uuid import uuid4
 
 import asyncpg
 import pytest
-from confluent_kafka import Consumer as KafkaConsumer
-from confluent_kafka import TopicPartition
 
 from postroom import Consumer, Message, Postroom, Settings
 from postroom.connections import run_async
 from postroom.connections.asyncpg import asyncpg_transactions
 from postroom.lab.servers import postgresql
 from postroom.message import State
-from postroom.operations import Operations
 from postroom.outcome import Dead
 from postroom.store import Kept, Query
 from tests.support import debezium, kafka
-from tests.support.servers import kafka_servers, missing, needed
+from tests.support.debezium_shop import SERVERS, SETTINGS, Shop
+from tests.support.servers import missing
 from tests.support.waiting import until
 
 pytestmark = [pytest.mark.soak, pytest.mark.crash, pytest.mark.timeout(900)]
 
-SERVERS = needed(kafka_servers(), "Kafka")
 
 TRACE = {
     "traceparent": "00-0af7651916cd43dd8448eb211c80319c-b7ad6b7169203331-01",
     "tracestate": "shop=1",
 }
-SETTINGS = """
-store = "{store}?schema=Shop-1&prefix=app_"
-broker = "{broker}?group_prefix={prefix}&partitions=3"
-outbox_name = "007"
-
-[[routes]]
-name = "orders"
-types = ["order.*"]
-topic = "{prefix}orders"
-external = true
-
-[[routes]]
-name = "mail"
-types = ["mail.*"]
-topic = "{prefix}orders"
-"""
-
-
-class Shop:
-    """An application with an external route and an ordinary one, which share a topic."""
-
-    def __init__(self, postroom, connection, connect, config, sandbox):
-        self.postroom, self.connection, self.connect = postroom, connection, connect
-        self.config, self.sandbox = config, sandbox
-        self.expected, self.handled = [], []
-
-    async def command(self, *arguments, code=0):
-        process = await asyncio.create_subprocess_exec(
-            *(sys.executable, "-m", "postroom", "--config", self.config, *arguments),
-            stdout=asyncio.subprocess.PIPE,
-            stderr=asyncio.subprocess.PIPE,
-            env={name: text for name, text in os.environ.items() if "POSTROOM" not in name},
-        )
-        output, errors = await process.communicate()
-        assert process.returncode == code, (output, errors)
-        return output.decode()
-
-    async def put(self, *messages):
-        async with self.connection.transaction():
-            self.expected += await self.postroom.outbox.put(self.connection, *messages)
-
-    async def put_orders(self, count):
-        for number in range(count):
-            await self.put(Message(type="order.placed", payload=b"{}", key=f"k{number % 7}"))
-
-    async def start_connector(self):
-        await asyncio.to_thread(self.connect.start, await self.command("debezium"))
-
-    async def kill_connector(self):
-        self.connect.kill()
-        await until(lambda: self.has_problem("no connector reads"))
-
-    async def has_problem(self, text):
-        return text in ((await self.postroom.store.replication_status()).problem or "")
-
-    async def wait_until_handled(self):
-        wanted = {one.id for one in self.expected}
-        await until(lambda: wanted <= {one.id for one in self.handled}, within=180)
-
-    async def prune(self):
-        return await Operations(self.postroom).prune(sent_older_than=timedelta(0)).apply(actor="t")
-
-    def ids_in_kafka(self):
-        reader = KafkaConsumer({"bootstrap.servers": self.sandbox.servers, "group.id": uuid4().hex})
-        partitions = [TopicPartition(f"{self.sandbox.prefix}orders", n, 0) for n in range(3)]
-        try:
-            count = sum(reader.get_watermark_offsets(one, 30)[1] for one in partitions)
-            reader.assign(partitions)
-            return {
-                dict(one.headers())["postroom-id"].decode() for one in reader.consume(count, 30)
-            }
-        finally:
-            reader.close()
 
 
 @pytest.fixture(params=SERVERS)

@@ -13,11 +13,11 @@ from postroom import Message, Postroom, Settings
 from postroom.cli.debezium_setup import connector, setup_sql, wait_until_published
 from postroom.errors import OperationError
 from postroom.lab.servers import postgresql
-from tests.stores.postgresql.test_postgresql_replication import hide_start_position
+from tests.stores.postgresql.fixtures import hide_start_position
 from tests.support import debezium, kafka
+from tests.support.debezium_shop import SERVERS, SETTINGS, Shop
 from tests.support.servers import missing
 from tests.support.waiting import until
-from tests.system.crash.test_debezium import SERVERS, SETTINGS, Shop
 
 pytestmark = [pytest.mark.soak, pytest.mark.crash, pytest.mark.timeout(900)]
 

@@ -13,9 +13,9 @@ import pytest
 from postroom import Message, Postroom, Settings
 from postroom.connections import run
 from postroom.store import Addressed, inbox_route
-from tests.compat.test_upgrade import ROOT, Deployment, old_source
 from tests.stores.pgbouncer import pooled
 from tests.support import mysql, postgresql
+from tests.support.rolling_upgrade import ROOT, Deployment, old_source
 from tests.support.servers import mysql_servers, needed, postgresql_servers
 from tests.support.waiting import until
 

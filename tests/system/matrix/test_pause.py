@@ -7,7 +7,7 @@ import pytest
 
 from postroom import Consumer, Message, Postroom, Settings, events
 from postroom.operations import Operations
-from tests.operations.test_pause import running, seen
+from tests.support.operating import running, seen
 from tests.support.waiting import until
 from tests.system.matrix.site import pairs, site
 from tests.system.matrix.worker import CONSUMER

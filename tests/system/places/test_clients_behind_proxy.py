@@ -25,9 +25,9 @@ from postroom.errors import BrokerUnavailable, OutcomeUnknown, StoreUnavailable
 from postroom.lab.servers.kafka import any_server
 from postroom.message import Message
 from postroom.retry import Backoff, RetryPolicy
-from tests.brokers.test_health import OPTIONS
 from tests.stores.mysql.fixtures import script
 from tests.support import mysql, postgresql
+from tests.support.broker_urls import OPTIONS
 from tests.support.closing_proxy import ENDINGS, ClosingProxy
 from tests.support.waiting import until
 from tests.system.matrix.brokers import Place, place

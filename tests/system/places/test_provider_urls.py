@@ -9,8 +9,8 @@ import pytest
 
 from postroom.lab.servers import mysql
 from postroom.lab.servers.postgresql import PostgresqlServer, installed, own
-from tests.integrations.test_engine_from_url import engine_query
 from tests.support.certificates import certificates
+from tests.support.engines import engine_query
 from tests.support.mysql import query
 from tests.support.servers import client as import_client
 from tests.support.servers import missing
