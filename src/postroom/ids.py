@@ -6,7 +6,8 @@ Any function of a `Delivery` works too; it sees the message as the broker delive
 without an id is dead-lettered with the reason, because its duplicates cannot be detected.
 """
 
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
+from typing import Literal
 from uuid import UUID
 
 from postroom._internal.arguments import check_arguments
@@ -22,10 +23,17 @@ Rule = Callable[[Delivery], str | int | UUID | None]
 class FieldRule:
     """Reads a field of a delivery. As `ids`, it falls back to the message's own id."""
 
-    def __init__(self, title: str, read: Callable[[Delivery, Body], str | None]) -> None:
+    def __init__(
+        self,
+        title: str,
+        read: Callable[[Delivery, Body], str | None],
+        names: Sequence[tuple[Literal["header", "body"], str]] = (),
+    ) -> None:
         """`read` has no fallback, and shares the parsed body with the other rules."""
         self._title = title
         self.read = read
+        self.names = names
+        """The names that it looks up, with which `rehearse` finds a misspelling."""
 
     def __call__(self, delivery: Delivery) -> str | None:
         """Return the field's text, or else the message's own id."""
@@ -53,7 +61,7 @@ def header(name: str) -> Ids:
             return parsed.text_at(name)  # a sensitive message is stored without these headers
         return value
 
-    return FieldRule(f"ids.header({name!r})", read)
+    return FieldRule(f"ids.header({name!r})", read, [("header", lower)])
 
 
 def body(path: str) -> Ids:
@@ -61,7 +69,11 @@ def body(path: str) -> Ids:
     check_arguments(body, SettingsError, path=path)
     if not path or path.startswith("$."):
         raise SettingsError(f"ids.body({path!r}) needs field names, as in 'order.id'")
-    return FieldRule(f"ids.body({path!r})", lambda _, parsed: parsed.text_at(path))
+    return FieldRule(
+        f"ids.body({path!r})",
+        lambda _, parsed: parsed.text_at(path),
+        [("body", name) for name in path.split(".")],
+    )
 
 
 def topic(word: int | None = None) -> Ids:
@@ -95,7 +107,8 @@ def joined(*rules: Rule) -> Ids:
         return ":".join(parts)
 
     names = (getattr(rule, "__name__", None) or repr(rule) for rule in rules)
-    return FieldRule(f"ids.joined({', '.join(names)})", read)
+    fields = [name for rule in rules if isinstance(rule, FieldRule) for name in rule.names]
+    return FieldRule(f"ids.joined({', '.join(names)})", read, fields)
 
 
 def position(delivery: Delivery) -> str | None:

@@ -320,7 +320,7 @@ async def test_only_a_misspelled_id_fails_the_rehearsal_of_a_queue(simple, serve
         "misspelled": {"ids": ids.body("eventID")},
         "declared fallback": {"ids": lambda each: ids.body("other")(each) or ids.own(each)},
         "CAP beside others": {"ids": ids.header("cap-msg-id")},
-        "misspelled CAP": {"ids": ids.header("cap-message-id")},
+        "intended fallback": {"ids": ids.header("event-id")},
         "other rules": dict.fromkeys(["type_from", "key_from", "version_from"], ids.body("other")),
     }
     results = {}
@@ -345,7 +345,7 @@ async def test_only_a_misspelled_id_fails_the_rehearsal_of_a_queue(simple, serve
         "misspelled": (2, 0),
         "declared fallback": (0, 0),
         "CAP beside others": (0, 1),
-        "misspelled CAP": (2, 0),
+        "intended fallback": (0, 1),
         "other rules": (0, 3),
     }
     assert rule_warnings(left_out) == []

@@ -19,6 +19,7 @@ from postroom.errors import BrokerUnavailable, CodecUnavailable, Undecodable, Un
 from postroom.message import Entry, Message, State
 from postroom.operations.dead.sources import BrokerSource
 from postroom.operations.groups import match_of_delivery, match_of_row, published_topic, receives
+from postroom.operations.misspellings import similar_id_field
 from postroom.operations.notices import Notice, counted, first_line
 from postroom.operations.passive import can_browse
 from postroom.operations.selection import scan_rows
@@ -31,8 +32,6 @@ Verdict = Literal[
     "ok", "undecodable", "no_handler", "unidentified", "id_conflict", "duplicate", "ignored"
 ]
 _PASSING = frozenset({"ok", "duplicate", "ignored"})
-_CAP_ID_RULE = "ids.header('cap-msg-id')"
-"""CAP sets this header on every message, so a sample without it is from other senders."""
 _BODY_RULE = "ids.body("
 _UNLESS_PUBLISHED = "unless publishing adds that field, as only the outbox was sampled"
 
@@ -105,6 +104,8 @@ class Rehearser:
         self._messages: list[RehearsedMessage] = []
         self._contents: dict[tuple[str, str], int] = {}
         """By consumer and id: the hash of the first message's type and payload."""
+        self._similar_id_fields: dict[str, str] = {}
+        """By consumer: a sampled field that its `ids` rule probably means."""
         self._unnamed: Counter[str] = Counter()
         self._for_others: Counter[str] = Counter()
         """By route: the messages to its destination that no consumer here has to decode."""
@@ -165,21 +166,37 @@ class Rehearser:
         for consumer in filter(self._has_only_outbox_sample, self._receivers):
             rows = {key: row for key, row in self._types.items() if row.consumer == consumer.name}
             for stats in _useless_rules(self._identifiers[consumer]) if rows else ():
-                advice = _advice_on(stats)
-                if _fails_rehearsal(stats) and stats.rule.startswith(_BODY_RULE):
+                error = self._misspelling(consumer, stats)
+                if error and stats.rule.startswith(_BODY_RULE):
                     self._types |= {
-                        key: replace(row, result="unidentified", error=advice)
+                        key: replace(row, result="unidentified", error=error)
                         for key, row in rows.items()
                         if row.result == "ok"
                     }
                 else:
-                    text = f"{consumer.name}: {advice}, {_UNLESS_PUBLISHED}"
+                    text = f"{consumer.name}: {_advice_on(stats)}, {_UNLESS_PUBLISHED}"
                     self._sources.warn("skip_advice", text)
 
-    def _warn_of_useless_rules(self, consumer: Consumer, identifier: Identifier) -> None:
+    def _check_rules(self, consumer: Consumer, identifier: Identifier) -> str | None:
+        """Return the error of a misspelled `ids` rule, and warn of other useless rules."""
+        id_rule_error = None
         for stats in _useless_rules(identifier):
-            if not _fails_rehearsal(stats):
+            if error := self._misspelling(consumer, stats):
+                id_rule_error = error
+            else:
                 self._sources.warn("skip_advice", f"{consumer.name}: {_advice_on(stats)}")
+        return id_rule_error
+
+    def _note_fields(self, consumer: Consumer, message: Message) -> None:
+        if field := similar_id_field(consumer, message):
+            self._similar_id_fields[consumer.name] = field
+
+    def _misspelling(self, consumer: Consumer, useless: RuleStats) -> str | None:
+        """Return the error for a misspelled `ids` rule; any other fallback may be intended."""
+        field = self._similar_id_fields.get(consumer.name)
+        if useless.option != "ids" or field is None:
+            return None
+        return f"the sample has the field {field!r}, but {_advice_on(useless)}"
 
     def _has_only_outbox_sample(self, consumer: Consumer) -> bool:
         if consumer.broker is None or not self._identifiers[consumer].has_rules:
@@ -260,9 +277,11 @@ class Rehearser:
 
         identifier = Identifier(consumer, warn)
         deliveries = [await identifier.run(partial(identifier.of_sample, each)) for each in samples]
+        for sample in samples:
+            self._note_fields(consumer, sample.message)
+        id_rule_error = None
         if not all(self._is_left_out(delivery.message) for delivery in deliveries):
-            self._warn_of_useless_rules(consumer, identifier)
-        id_rule_error = _id_rule_error(identifier)
+            id_rule_error = self._check_rules(consumer, identifier)
         for sample, delivery in zip(samples, deliveries, strict=True):
             message = delivery.message
             if self._is_left_out(message):
@@ -336,6 +355,7 @@ class Rehearser:
     async def _as_typed_by(self, consumer: Consumer | None, message: Message) -> Message:
         if consumer is None or not (consumer.type_from or self._has_only_outbox_sample(consumer)):
             return message
+        self._note_fields(consumer, message)
         identifier = self._identifiers[consumer]
         delivery = await identifier.run(partial(identifier.of_sample, Sample(message=message)))
         return replace(message, type=delivery.message.type) if consumer.type_from else message
@@ -423,21 +443,7 @@ def _useless_rules(identifier: Identifier) -> list[RuleStats]:
     return [stats for stats in identifier.counts.stats() if stats.missed and not stats.has_found]
 
 
-def _fails_rehearsal(useless: RuleStats) -> bool:
-    """Return whether the fallback may miss duplicates; other fields are optional."""
-    return useless.option == "ids" and useless.rule.lower() != _CAP_ID_RULE
-
-
-def _id_rule_error(identifier: Identifier) -> str | None:
-    return next(map(_advice_on, filter(_fails_rehearsal, _useless_rules(identifier))), None)
-
-
 def _advice_on(useless: RuleStats) -> str:
-    if useless.option == "ids" and not _fails_rehearsal(useless):
-        return (
-            f"the rule {useless.rule} of `ids` has found nothing, so the messages' own ids are "
-            "used; if CAP is not among the senders, correct or remove the rule"
-        )
     advice = rule_advice(useless.option, useless.rule, useless.missed)
     return f"{advice.problem}; {advice.fix}"
 
