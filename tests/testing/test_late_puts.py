@@ -57,7 +57,7 @@ def expect(caplog):
         try:
             with Harness(app):
                 yield lines
-        except AssertionError as error:
+        except RuntimeWarning as error:  # the tests raise warnings
             failures = str(error).splitlines()
         records = [record for record in caplog.records if record.name == "postroom.outbox"]
         assert [record.getMessage() for record in records] == failures
@@ -291,6 +291,16 @@ def test_a_failed_assertion_names_the_put_of_an_open_session(app, engine):
     assert line in str(failure.value)
 
 
+def test_the_harness_only_warns(app, engine):
+    with (  # noqa: PT031
+        pytest.warns(RuntimeWarning, match="^the put at"),
+        Harness(app),
+        Session(engine) as session,
+    ):
+        session.commit()
+        app.put(session, PLACED)
+
+
 def test_the_error_of_the_block_gets_a_note(app, engine):
     with pytest.raises(Changed) as failure, Harness(app):  # noqa: PT012
         with Session(engine) as session:
@@ -328,7 +338,7 @@ def test_in_an_outer_transaction_only_an_unseen_put_fails(app, engine, caplog, i
                 if is_seen:
                     outbox.assert_put(PLACED)
             transaction.rollback()
-    except AssertionError as error:
+    except RuntimeWarning as error:  # the tests raise warnings
         failure = str(error)
 
     assert (failure == "") if is_seen else (line in failure)

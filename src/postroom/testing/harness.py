@@ -9,6 +9,7 @@ import gc
 import os
 import secrets
 import traceback
+import warnings
 from collections import Counter
 from collections.abc import Awaitable, Callable, Coroutine, Iterable, Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
@@ -164,7 +165,7 @@ class Harness(PutAssertions):
     def __exit__(self, *details: object) -> None:
         """Delete the block's messages, and restore the application.
 
-        Raises AssertionError if a put was lost because it came after the last commit, unless an
+        Gives a RuntimeWarning if a put was lost because it came after the last commit, unless an
         assertion or `drain` followed it. If the block has raised, its error gets a note instead.
         """
         __tracebackhide__ = True
@@ -176,7 +177,8 @@ class Harness(PutAssertions):
         if report and isinstance(error, BaseException):
             error.add_note(report)
         elif report:
-            raise AssertionError(report)
+            # Not an error, because a close may discard a put on purpose.
+            warnings.warn(report, RuntimeWarning, stacklevel=2)
 
     def _isolate(self, undo: ExitStack) -> None:
         """Replace the brokers and capture the puts until `undo` closes; it does not connect."""
