@@ -12,6 +12,7 @@ import pytest
 from postroom import Message, message
 from postroom._derived_ids import DerivedIds
 from postroom.codecs.encoding import encode_to
+from postroom.codecs.stable_content import with_sorted_sets
 from tests.support.protobuf import protobuf_class
 
 PROGRAM = """
@@ -106,3 +107,10 @@ def test_other_content_is_hashed_in_its_own_order(event, content):
     put = encode_to(event, {}, str, derived_ids())
 
     assert put.id == derived_ids().next_id((put.type, put.topic, put.key), content or put.payload)
+
+
+def test_a_set_that_its_serializer_has_sorted_stays_as_it_is():
+    tags = {"sale", "sale 2027", 'a "b"', "a B", "\n", "é"}
+    document = json.dumps(sorted(tags), separators=(",", ":"), ensure_ascii=False).encode()
+
+    assert with_sorted_sets(document, tags) == document

@@ -49,7 +49,7 @@ def _collect_sets(value: object, sets: set[_Members], seen: set[int]) -> None:
     for part in parts:
         _collect_sets(part, sets, seen)
     if isinstance(value, set | frozenset) and len(value) > 1 and not _has_only_numbers(value):
-        sets.add(tuple(sorted(_sorted(to_readable_json(member), sets) for member in value)))
+        sets.add(_in_order(_sorted(to_readable_json(member), sets) for member in value))
 
 
 def _parts(value: Any) -> list[object]:
@@ -68,11 +68,20 @@ def _has_only_numbers(value: object) -> bool:
     return all(map(_has_only_numbers, parts)) if parts else isinstance(value, _NUMBERS)
 
 
+def _in_order(members: Iterable[bytes]) -> _Members:
+    """Order text as `sorted` does, so that a serializer which sorts keeps its ids."""
+
+    def key(member: bytes) -> tuple[str, bytes]:
+        return msgspec.json.decode(member) if member.startswith(b'"') else "", member
+
+    return tuple(sorted(members, key=key))
+
+
 def _sorted(document: bytes, sets: set[_Members]) -> bytes:
     if document.startswith(b"["):
         raw_items = msgspec.json.decode(document, type=list[msgspec.Raw])
         items = [_sorted(bytes(item), sets) for item in raw_items]
-        members = tuple(sorted(items))
+        members = _in_order(items)
         return b"[" + b",".join(members if members in sets else items) + b"]"
     if document.startswith(b"{"):
         fields = msgspec.json.decode(document, type=dict[str, msgspec.Raw])
