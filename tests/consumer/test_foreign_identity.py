@@ -35,6 +35,7 @@ from postroom.consumer.receiving.identifier import Identifier
 from postroom.consumer.receiving.identity import identity_error
 from postroom.consumer.receiving.ordering import slot_of
 from postroom.errors import SettingsError, Undecodable, UnknownType
+from postroom.message import new_id_text
 from postroom.operations import Operations, Selection
 from postroom.route import Routes
 from postroom.testing.delivering import deliver
@@ -410,6 +411,16 @@ async def test_the_parts_of_a_split_record_are_told_apart_by_their_positions(sim
     await simple.consume(consumer_of(simple, **RULES | {"ids": ids.position}), until=simple.done(3))
 
     assert len(simple.effects()) == 3
+
+
+@pytest.mark.parametrize("is_put", [False, True])
+async def test_positions_as_ids_get_one_warning_once_the_producer_has_an_outbox(simple, is_put):
+    sent = [foreign("created", "a", number) for number in (1, 2)]
+    await simple.publish(*(replace(each, id=new_id_text() if is_put else "7") for each in sent))
+
+    await simple.consume(consumer_of(simple, **RULES | {"ids": ids.position}), until=simple.done(2))
+
+    assert sum("`ids.position` ignores" in problem for problem in warnings(simple)) == is_put
 
 
 async def test_the_handler_check_takes_a_foreign_message(simple):

@@ -15,7 +15,7 @@ from postroom.codecs import ENVELOPE, decode, received
 from postroom.connections import run, sqlite3_transactions
 from postroom.consumer.receiving.identifier import Identifier
 from postroom.consumer.receiving.identity import UNIDENTIFIED, identity_error
-from postroom.errors import Undecodable
+from postroom.errors import Undecodable, UnknownType
 from postroom.message import new_id_text
 from postroom.outcome import Dead
 from postroom.store import Kept
@@ -210,3 +210,21 @@ def test_rules_and_a_codec_read_an_envelope_from_either_producer(simple, sent):
         "a",
         Wrapped(7, "a"),
     )
+
+
+@pytest.mark.parametrize("content_type", ["application/json", "text/plain"])
+@pytest.mark.parametrize("payload", [b'{"id": "7"}', b'{"id": 7.0}', envelope()])
+def test_a_consumer_that_ignores_undecodable_json_converts_none(simple, payload, content_type):
+    sent = Message(type="placed", topic="orders", payload=payload, content_type=content_type)
+
+    assert handled(simple, sent)[-1].id == 7
+    with pytest.raises(Undecodable):
+        handled(simple, sent, errors={Undecodable: "ignore"})
+
+
+def test_an_envelope_of_an_ignored_type_stays_wrapped(simple):
+    errors = {UnknownType: "ignore"}
+
+    assert handled(simple, arrived("own"), errors=errors)[1] == "placed"
+    with pytest.raises(UnknownType):
+        handled(simple, arrived("own"), errors=errors, source=Source(topics=["#"]))

@@ -59,6 +59,11 @@ def decode(message: Message, cls: type[T], *, max_bytes: int = MAX_DECOMPRESSED)
     of the worker may be able to read it: a later revision does not match the class, or an upcaster
     is missing. Raises `CodecUnavailable` during an outage of the schema registry.
     """
+    return decode_event(message, cls, max_bytes, exact=False)
+
+
+def decode_event(message: Message, cls: type[T], max_bytes: int, *, exact: bool) -> T:
+    """Like `decode`; with `exact`, JSON that does not fit the class is not converted."""
     if cls is bytes:
         return cast("T", message.payload)
     kind: Any = cls
@@ -75,12 +80,13 @@ def decode(message: Message, cls: type[T], *, max_bytes: int = MAX_DECOMPRESSED)
             known = known_revision(message, cls)
         revisions = received, known
         if codec is not None and (codec.decode is not None or not codec.is_json):
-            return _read_with_codec(codec, message, cls, revisions)
+            return _read_with_codec(codec, message, cls, revisions, exact=exact)
         payload = message.payload
         is_plain = payload.startswith((b'{"', b"{}")) and payload.isascii()
         if is_plain and message.content_type == JSON and not SURROGATE.search(payload):
-            return _read(payload, message, cls, revisions)  # as most messages that Postroom puts
-        return _read_foreign(message, cls, revisions, max_bytes)
+            # As most messages that Postroom puts.
+            return _read(payload, message, cls, revisions, exact=exact)
+        return _read_foreign(message, cls, revisions, max_bytes, exact=exact)
     except JSON_ERRORS as error:
         raise _failure(message, cls, error, received, known) from error
 
@@ -136,7 +142,9 @@ def _failure(
     return Undecodable(f"{message.type} as {cls.__qualname__}: {detail}{fix}")
 
 
-def _read_with_codec(codec: Codec, message: Message, cls: type[T], revisions: _Revisions) -> T:
+def _read_with_codec(
+    codec: Codec, message: Message, cls: type[T], revisions: _Revisions, *, exact: bool
+) -> T:
     """Convert what the codec returns to the class."""
     from postroom.codecs.custom import decode_payload  # noqa: PLC0415 - most classes have none
 
@@ -147,7 +155,7 @@ def _read_with_codec(codec: Codec, message: Message, cls: type[T], revisions: _R
         result = result.encode()
     if isinstance(result, bytes) or codec.is_json:
         payload = result if isinstance(result, bytes) else to_json(result)
-        return _read(payload, message, cls, revisions)
+        return _read(payload, message, cls, revisions, exact=exact)
     data = upcast_data(result, message, cls, since=revisions[0], until=revisions[1])
     try:
         return cast("T", from_data(data, cls))
@@ -159,12 +167,14 @@ def _read_with_codec(codec: Codec, message: Message, cls: type[T], revisions: _R
         from postroom.codecs.conversions import from_converted  # noqa: PLC0415 - rarely needed
 
         with suppress(*JSON_ERRORS):  # JSON Schema allows 3.0 for an integer
-            if (event := from_converted(data, cls)) is not None:
+            if not exact and (event := from_converted(data, cls)) is not None:
                 return cast("T", event)
         raise
 
 
-def _read_foreign(message: Message, cls: type[T], revisions: _Revisions, max_bytes: int) -> T:
+def _read_foreign(
+    message: Message, cls: type[T], revisions: _Revisions, max_bytes: int, *, exact: bool
+) -> T:
     """Convert another system's payload to plain JSON, and read it or the event inside it."""
     document = without_lone_surrogates(plain_json(message, max_bytes))
     first, *others = candidates(document, message.content_type, cls)
@@ -177,7 +187,7 @@ def _read_foreign(message: Message, cls: type[T], revisions: _Revisions, max_byt
     for candidate in (first, *others) if others else ():
         with suppress(*JSON_ERRORS):
             return _read(candidate, message, cls, revisions, exact=True)
-    return _read(first, message, cls, revisions)
+    return _read(first, message, cls, revisions, exact=exact)
 
 
 class Body:

@@ -132,6 +132,7 @@ class Handlers:
         time_limit: Duration | None = None,
         transaction: bool = True,
         inbox: bool = True,
+        exact: bool = False,
     ) -> None:
         """Register the handler for a type name, or for a class's name and aliases."""
         self.require_incomplete()
@@ -173,6 +174,7 @@ class Handlers:
             time_limit=time_limit,
             declared=_declared(into),
             codec=codec_of(into),
+            exact=exact,
         )
         self.matcher.add(registration)
         self.registrations.append(registration)

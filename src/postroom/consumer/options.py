@@ -27,7 +27,7 @@ from postroom.consumer.rate_limit import RateLimit
 from postroom.consumer.result import Action
 from postroom.consumer.topics import subscribed_topics
 from postroom.consumer.versions import IgnoreStale, ParkGaps
-from postroom.errors import SettingsError
+from postroom.errors import SettingsError, Undecodable
 from postroom.events import Observer
 from postroom.ids import Ids, Rule, native, own
 from postroom.message import Limits, Message
@@ -486,6 +486,7 @@ class ConsumerOptions:
                     time_limit=time_limit,
                     transaction=transaction,
                     inbox=inbox,
+                    exact=self.errors.get(Undecodable) == "ignore",
                 )
             self.check_stored_only()
             return handler

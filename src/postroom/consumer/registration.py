@@ -7,7 +7,7 @@ from datetime import timedelta
 from typing import Any
 
 from postroom.chain import DESTINATION
-from postroom.codecs import decode
+from postroom.codecs.decoding import decode_event
 from postroom.message import FIELDS, Codec, Message, MessageType, _TimedHeaders
 from postroom.outbox import in_codec_thread
 
@@ -39,6 +39,8 @@ class Registration:
     declared: MessageType | None
     """What `into` declares, if that includes a key, a version or sensitivity."""
     codec: Codec | None
+    exact: bool
+    """Whether JSON must fit `into` as it is, because the consumer ignores what does not."""
 
     async def event_of(self, message: Message, max_bytes: int) -> object:
         """Like `decode`, but a blocking codec runs in a thread."""
@@ -52,7 +54,7 @@ class Registration:
             return private_copy(message)
         if self.codec is not None:
             message = without_internal_headers(message)
-        return decode(message, self.into, max_bytes=max_bytes)
+        return decode_event(message, self.into, max_bytes, exact=self.exact)
 
 
 def private_copy(message: Message) -> Message:

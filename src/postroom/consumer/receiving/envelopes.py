@@ -7,6 +7,8 @@ from postroom.codecs import JSON
 from postroom.codecs.envelope import unlabelled_event
 from postroom.codecs.foreign import sender_id
 from postroom.consumer.options import ConsumerOptions
+from postroom.consumer.receiving.rules import has_name_of_source
+from postroom.errors import UnknownType
 from postroom.ids import every_delivery, native, own, position
 from postroom.message import Message, made_at
 
@@ -17,6 +19,7 @@ def event_to_handle(options: ConsumerOptions, message: Message) -> Message | Non
     """Return the event in an untyped message, if that has no id or no handler as it is.
 
     A consumer that reads the envelope as ordinary JSON keeps its handler, id and payload.
+    One that ignores the envelope as an unknown type keeps ignoring it.
     """
     if message.type not in {"", message.topic} or b'"specversion"' not in message.payload:
         return None
@@ -24,6 +27,9 @@ def event_to_handle(options: ConsumerOptions, message: Message) -> Message | Non
         ignores_body = options.ids in (own, native, position, every_delivery)
         is_put = message.content_type == JSON and made_at(message.id) is not None
         if is_put or not ignores_body or options.type_from or options.handlers.find(message):
+            return None
+        ignores_unknown = options.errors.get(UnknownType) == "ignore"
+        if ignores_unknown and not has_name_of_source(options.source, message):
             return None
     event = unlabelled_event(message)
     if event and event.type == _DAPR_DEFAULT_TYPE and not options.handlers.find(event):

@@ -24,7 +24,7 @@ from postroom.consumer.receiving.codec_choice import body_codec, key_codecs
 from postroom.consumer.receiving.identity import INT64_LIMIT, IdentifiedDelivery, UnidentifiedError
 from postroom.consumer.registration import DEFAULT_VERSION, Registration, without_internal_headers
 from postroom.errors import CodecUnavailable, UnknownType, printable
-from postroom.ids import FieldRule, Rule, every_delivery, native, own
+from postroom.ids import FieldRule, Rule, every_delivery, native, own, position
 from postroom.message import (
     FIELDS,
     SENSITIVE,
@@ -41,6 +41,13 @@ _KEY_SAMPLE = 20
 """How many messages of a type have their key compared with that of their class."""
 _COPIED_ID = "postroom-id"
 _FIELDS = {"ids": "id", "type_from": "type", "key_from": "key", "version_from": "version"}
+
+
+def has_name_of_source(source: Source, message: Message) -> bool:
+    """Return whether the message's type is only the name of its queue, stream or topic."""
+    names = "", source.queue, source.stream, *source.topics
+    is_untyped = message.type == message.topic
+    return is_untyped and message.topic in names and not envelope_types(message)
 
 
 class Rules:
@@ -67,6 +74,12 @@ class Rules:
         if body.is_guess:
             # A wrong id would drop other messages. A wrong key is corrected with the handler.
             body = Body(message, self._max_bytes)
+        if rule is position and message.id and made_at(message.id) is not None:
+            self.warn(
+                "`ids.position` ignores the ids that the messages have, so one that a relay "
+                "sends again takes effect twice",
+                "unless different messages share an id, use `ids.native`",
+            )
         message_id = _read("ids", rule, delivery, body)
         if not message_id and message.id and isinstance(rule, FieldRule):
             return message.id
@@ -94,7 +107,7 @@ class Rules:
         rule = self._options.type_from
         message = delivery.message
         if rule is None:
-            if self._has_name_of_source(message) and self.is_ignored(message):
+            if has_name_of_source(self._options.source, message) and self.is_ignored(message):
                 raise _error(
                     "it has no type, so `errors` would ignore all messages of its source; set "
                     "`type_from` on the consumer"
@@ -133,12 +146,6 @@ class Rules:
                 f"type from {message.topic}",
                 f'if that is another event, add a handler with topic="{message.topic}"',
             )
-
-    def _has_name_of_source(self, message: Message) -> bool:
-        source = self._options.source
-        names = "", source.queue, source.stream, *source.topics
-        is_untyped = message.type == message.topic
-        return is_untyped and message.topic in names and not envelope_types(message)
 
     def is_ignored(self, message: Message) -> bool:
         """Return whether no handler takes the message, and `errors` says to skip such types."""
