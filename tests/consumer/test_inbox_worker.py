@@ -7,8 +7,10 @@ from datetime import UTC, datetime, timedelta
 import pytest
 
 from postroom import events
+from postroom.abilities.store_extensions import Load
 from postroom.consumer import Consumer
 from postroom.consumer.stored import reading
+from postroom.consumer.stored.worker import InboxWorker
 from postroom.errors import StoreUnavailable
 from postroom.lane import lane_of
 from postroom.stores.postgresql import settling
@@ -181,6 +183,22 @@ async def test_busy_lanes_move_to_a_new_process(billing, reports_surplus, monkey
 
     assert_in_order(billing, orders(200, keys=200))
     assert bool(counted(billing)) != reports_surplus
+
+
+async def test_a_new_process_gets_part_of_a_backlog_of_few_keys(billing, monkeypatch):
+    # A stalled process would give up all its lanes.
+    monkeypatch.setattr(InboxWorker, "load", Load.BUSY)
+    gate = Gate(billing)
+    store(billing, orders(48, keys=24))
+
+    async with running(billing, concurrency=2, lease=SHORT_LEASE):
+        await until(lambda: len(gate.started) >= 2)
+        async with running(billing, concurrency=2, lease=SHORT_LEASE):
+            await until(lambda: len(gate.started) >= 4)
+            gate.open()
+            await drained(billing)
+
+    assert_in_order(billing, orders(48, keys=24))
 
 
 async def test_an_outcome_from_an_earlier_epoch_is_not_settled(billing):

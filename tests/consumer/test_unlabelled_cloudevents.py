@@ -224,7 +224,10 @@ def test_a_consumer_that_ignores_undecodable_json_converts_none(simple, payload,
 
 def test_an_envelope_of_an_ignored_type_stays_wrapped(simple):
     errors = {UnknownType: "ignore"}
+    consumer = bare_consumer(simple, errors=errors, source=Source(topics=["#"]))
+    consumer.on(Placed)(lambda _: None)
 
+    delivery = Identifier(consumer).of_sample(Sample(message=arrived("own")))
+
+    assert identity_error(delivery).action == "ignore"
     assert handled(simple, arrived("own"), errors=errors)[1] == "placed"
-    with pytest.raises(UnknownType):
-        handled(simple, arrived("own"), errors=errors, source=Source(topics=["#"]))

@@ -57,6 +57,8 @@ class LaneLeases:
         """The lanes that a failed renewal may have handed over; unused until one succeeds."""
         self.continuous = False
         """Whether lanes stay occupied throughout a backlog, unless `surplus` asks for them."""
+        self.retained: Callable[[Mapping[str, int]], Iterable[Lane]] = lambda _loads: ()
+        """Returns the lanes that a renewal keeps even if they are idle."""
         self._report: LeasedLanes | None = None
         self.abandoned: set[Lane] = set()
         """The owned lanes whose previous owner may have died."""
@@ -207,6 +209,8 @@ class LaneLeases:
     async def _request(self, reachable: Mapping[str, bool]) -> Sequence[Lane]:
         # With a store that reports no surplus, such lanes would never move.
         busy = () if self.continuous and self._report is None else tuple(self._busy)
+        if self._report is not None:
+            busy += tuple(lane for lane in self.retained(reachable) if lane not in self._busy)
         try:
             return await self._store.lease(
                 self._relay,

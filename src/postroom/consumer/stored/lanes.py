@@ -1,6 +1,6 @@
 """Decide which lanes a process keeps, and what their previous owners may have left running."""
 
-from collections.abc import Callable, Collection, Sequence
+from collections.abc import Callable, Collection, Mapping, Sequence
 from dataclasses import dataclass
 from datetime import datetime
 
@@ -31,8 +31,7 @@ class OccupiedLanes:
         `movable` returns the running rows that can be handed over.
         """
         lanes = self._leases.lanes(self._route)
-        surplus = self._leases.surplus
-        if not surplus:
+        if not self._leases.surplus:
             return lanes
         if self._leases.reported.get(self._route) == Load.STALLED:
             # Let only the waiting lanes move, and only while every slot is still stalled.
@@ -41,7 +40,21 @@ class OccupiedLanes:
             heads = {rows[0] for _, rows in self._ahead.running.values()}
             running = {row.lane for row in heads.difference(movable())}
             return [lane for lane in lanes if lane in running]
-        leaving = sorted(set(lanes) - self._slow_to_empty())[-surplus:]
+        return self._without_surplus(lanes)
+
+    def retained(self, loads: Mapping[str, int]) -> Sequence[Lane]:
+        """Return the lanes that stay during a backlog, so that busy lanes move too.
+
+        The store gives away idle lanes first, which would leave a new peer without any work.
+        """
+        load = loads.get(self._route)  # a bool if it is unreachable, or its store knows no loads
+        if not isinstance(load, Load) or load is Load.STALLED or not self._ahead.ready:
+            return ()
+        return self._without_surplus(self._leases.lanes(self._route))
+
+    def _without_surplus(self, lanes: Sequence[Lane]) -> Sequence[Lane]:
+        surplus = self._leases.surplus
+        leaving = sorted(set(lanes) - self._slow_to_empty())[-surplus:] if surplus else ()
         return [lane for lane in lanes if lane not in leaving]
 
     def _slow_to_empty(self) -> set[Lane]:

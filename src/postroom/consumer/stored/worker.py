@@ -99,6 +99,7 @@ class InboxWorker(RouteWorker):
 
         self._ahead = ReadAhead()
         self._lanes = OccupiedLanes(parts, leases, self._ahead)
+        leases.retained = self._lanes.retained
         self._reads = ReadPlanner(parts, self._ahead, leases, options)
         self._takeovers = Takeovers(consumer, self._reads.max_rows)
         self._discards = Discards(store, self._ahead)
