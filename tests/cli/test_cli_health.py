@@ -177,5 +177,6 @@ def test_the_monitor_answers_while_the_database_is_down_and_shows_no_password(sh
 
     assert (code, health["status"]) == (503, "unhealthy")
     assert "waits for a database" in health["reasons"][0]
+    assert health["reasons"][1:] == []
     assert "postroom_database_up 0.0" in metrics
     assert "s3cr3t" not in f"{health}{metrics}{err}"

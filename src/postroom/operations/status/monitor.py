@@ -169,6 +169,8 @@ class Monitor:
         own = process.reasons if process.parts or process.stopping else ()
         health: HealthStatus = "unhealthy" if own or isinstance(status, str) else status.health
         problems = [status] if isinstance(status, str) else status.problems
+        if "start" in process.parts and isinstance(status, str):
+            problems = []  # the store is not open yet, and `own` says why
         reasons = (*own, *problems)
         if self._reader.many:
             others = (one for one in own if not one.startswith("outbox "))
