@@ -4,6 +4,8 @@ import asyncio
 import logging
 from contextlib import asynccontextmanager, closing
 from datetime import timedelta
+from functools import partial
+from unittest.mock import AsyncMock
 
 import pytest
 import redis
@@ -391,6 +393,67 @@ async def test_nats_counts_the_messages_that_a_consumer_returned(nats):
     assert await nats.losses() == nats.loss_of(5)
 
 
+@pytest.mark.parametrize(("acknowledged", "counts"), [(2, [5]), (10, [])])
+async def test_nats_counts_what_was_deleted_before_its_return(nats, acknowledged, counts):
+    record = AsyncMock()
+    nats.broker.report_gaps("billing", record)
+    await nats.send(10, key="one")
+
+    async with nats.broker.subscribe([nats.topic], group="billing", prefetch=20) as deliveries:
+        held = [await anext(deliveries) for _ in range(10)]
+        await nats.limit(3)
+        for delivery in held[:acknowledged]:
+            await delivery.ack()
+
+    gaps = [call.args[0] for call in record.await_args_list]
+    assert [gap.count for gap in gaps if gap.is_certain] == counts
+
+
+async def test_nats_counts_the_deleted_part_of_the_returned_messages(nats):
+    nats.broker.report_gaps("billing", asyncio.Queue().put)
+    await nats.send(10, key="one")
+    async with nats.broker.subscribe([nats.topic], group="billing", prefetch=20) as deliveries:
+        for _ in range(10):
+            await anext(deliveries)
+    assert await nats.losses() == []
+
+    await nats.limit(3)
+
+    assert (await nats.losses(), await nats.possible_losses()) == (nats.loss_of(7), [])
+
+
+@pytest.mark.parametrize("partitions", [None])
+async def test_nats_deleted_deliveries_of_a_crashed_consumer_may_be_lost(nats):
+    await nats.consume_one()
+    await nats.send(10)
+    nats.broker._gap_recorders.clear()  # a crash writes no checkpoint
+    async with nats.broker.subscribe([nats.topic], group="billing", prefetch=10) as deliveries:
+        for _ in range(10):
+            await anext(deliveries)
+
+    await nats.limit(3)
+
+    assert (await nats.losses(), await nats.possible_losses()) == ([], [7])
+
+
+@pytest.mark.parametrize("partitions", [None])
+async def test_nats_message_that_is_deleted_while_it_is_held_may_be_lost(nats):
+    other = f"{nats.topic}-other"
+    await nats.broker.apply_topology({"mail": [other]})
+    nats.broker.report_gaps("billing", asyncio.Queue().put)
+    await nats.send(5, topic=other)
+    subscribe = partial(nats.broker.subscribe, [nats.topic], group="billing", prefetch=9)
+
+    async with subscribe() as deliveries:
+        await nats.send(1)
+        await anext(deliveries)
+        async with subscribe():  # writes a checkpoint
+            await nats.limit(1)
+            assert await nats.possible_losses() == [], "only older subjects were deleted"
+            await nats.send(1, topic=other)
+            assert await nats.possible_losses() == [1]
+
+
 async def test_nats_deletions_of_other_subjects_are_no_certain_loss(nats):
     other = f"{nats.topic}-other"
     await nats.broker.apply_topology({"mail": [other]})
@@ -450,6 +513,27 @@ async def test_nats_knows_the_pending_messages_of_a_filter(nats):
     await nats.send(1, topic=other)
 
     assert await nats.losses() == nats.loss_of(10)
+
+
+async def test_redis_trim_is_a_possible_gap_if_handled_entries_are_deleted(
+    redis_url, client, prefix
+):
+    shop = RedisShop(client(redis_url, delete_acked=True), "orders")
+    shop.url, shop.prefix = redis_url, prefix
+    async with opened(shop):
+        for _ in range(3):
+            await shop.send(10)
+            assert await shop.possible_losses() == []
+            async with shop.running():
+                await until(lambda: len(shop.handled) == shop.sent)
+        await shop.send(10)
+
+        await shop.delete_all()
+
+        assert await shop.possible_losses() == [10]
+        async with shop.running():
+            await until(shop.recorded)
+        assert (await shop.losses(), await shop.possible_losses()) == ([], [10])
 
 
 async def test_redis_trim_before_the_first_start_is_a_gap(streams):

@@ -608,14 +608,19 @@ class NatsBroker:
         # The process id is read here, because a fork may follow `open`.
         names = (f"{self._token}-{os.getpid()}-{number}" for number in count(1))
         name = next(each for each in names if each not in self._subscriptions.values())
+        returned: set[int] = set()
         subscription: _AnySubscription
         if self._partitions is None and not foreign:
-            subscription = Subscription(client, self._names, group, prefetch=prefetch)
+            subscription = Subscription(
+                client, self._names, group, prefetch=prefetch, returned=returned
+            )
         else:
             lease = max(consumers[0]["config"]["ack_wait"] / _SECOND, _SHORTEST_LEASE)
             subscription = PartitionedSubscription(
                 members,
-                lambda number: Partition(client, parts[number], group, prefetch=prefetch),
+                lambda number: Partition(
+                    client, parts[number], group, prefetch=prefetch, returned=returned
+                ),
                 name=name,
                 partitions=len(parts),
                 prefetch=prefetch,
@@ -625,21 +630,22 @@ class NatsBroker:
         subscription.is_counted = consumers[0]["config"].get("max_deliver", 0) > 0
         self._subscriptions[subscription] = name
         try:
-            async with self._watching_gaps(parts, group):
+            async with self._watching_gaps(parts, group, returned):
                 try:
                     await subscription.join()
                     yield subscription
                 finally:
+                    returned.clear()  # a peer has those of the partitions that have moved
                     await subscription.leave()
         finally:
             del self._subscriptions[subscription]
 
     def _watching_gaps(
-        self, parts: Sequence[Names], group: str
+        self, parts: Sequence[Names], group: str, returned: set[int]
     ) -> AbstractAsyncContextManager[None]:
         if (record := self._gap_recorders.get(group)) is None:
             return nullcontext()
-        return GapWatch(self._consuming().api, parts, group, record).watching()
+        return GapWatch(self._consuming().api, parts, group, record).watching(returned)
 
     def _names_of(self, group: str) -> Names:
         return replace(self._names, source=self._sources.of(group))

@@ -7,9 +7,9 @@ Redeliveries count as delivered, which makes each count a lower bound.
 
 import asyncio
 import json
-from collections.abc import AsyncIterator, Awaitable, Callable, Mapping, Sequence
+from collections.abc import AsyncIterator, Awaitable, Callable, Collection, Mapping, Sequence
 from contextlib import asynccontextmanager, suppress
-from dataclasses import asdict, dataclass, replace
+from dataclasses import asdict, dataclass, fields, replace
 from hashlib import sha256
 from typing import Any, Self
 
@@ -36,6 +36,8 @@ class Checkpoint:
     """A digest of its consumers; an operator who creates them again chooses a new start."""
     position: int
     """Up to this stream sequence, every message was delivered, recorded as lost, or not wanted."""
+    ack_floor: int
+    """Up to this stream sequence, no delivered message was waiting for its acknowledgement."""
     deliveries: int
     pending: int
     """The messages that it had yet to receive, all of them up to `last`."""
@@ -49,9 +51,9 @@ class Checkpoint:
     def parse(cls, data: bytes) -> Self | None:
         """Return None for a record that another program wrote."""
         with suppress(ValueError, TypeError, KeyError):
-            fields = json.loads(data)
-            names = "position", "deliveries", "pending", "last", "returned", "removed_letters"
-            return cls(consumers=fields["consumers"], **{name: int(fields[name]) for name in names})
+            values = json.loads(data)
+            names = [field.name for field in fields(cls) if field.type is int]
+            return cls(consumers=values["consumers"], **{name: int(values[name]) for name in names})
         return None
 
 
@@ -69,8 +71,8 @@ class GroupState:
     def gaps(self, earlier: Checkpoint | None, *, is_reading: bool) -> list[Gap]:
         """Return the losses since the checkpoint; `is_reading` if a consumer has been running."""
         config = self.stream["config"]
-        if config.get("max_msgs_per_subject") == 1:
-            return []  # compaction
+        if self._is_compacted:
+            return []
         if earlier is None or not self._follows(earlier):
             gap = self._gap(max(self._delivered), self._deleted)
             gap = replace(gap, is_certain=gap.count > self._other_replays(0))
@@ -80,9 +82,7 @@ class GroupState:
         end = min(self._deleted, max(self._deleted, min(self._delivered)) - delivered)
         # With other retentions, the first sequence moves with the acknowledgements of all groups.
         has_limits = config.get("retention") == "limits"
-        gaps = []
-        if has_limits and not delivered and self._deleted >= position:
-            gaps.append(self._gap(position - earlier.returned, position))
+        gaps = [self._unacknowledged(earlier, is_reading=is_reading)] if has_limits else []
         replays = self._other_replays(earlier.removed_letters)
         if self._receives_everything and end - position > replays:
             gaps.append(self._gap(position, end))
@@ -95,13 +95,35 @@ class GroupState:
                 gaps.append(self._gap(position, end, is_certain=False))
         return [gap for gap in gaps if gap.count > 0]
 
-    def checkpoint(self, *, is_leaving: bool = False) -> Checkpoint:
+    def deleted_among(self, returned: Collection[int]) -> list[Gap]:
+        """Return the loss of those messages that the stream deleted while a consumer held them."""
+        lost = [sequence for sequence in returned if sequence <= self._deleted]
+        if not lost or self._is_compacted or self.stream["config"].get("retention") != "limits":
+            return []
+        return [self._gap(max(lost) - len(lost), max(lost))]
+
+    def _unacknowledged(self, earlier: Checkpoint, *, is_reading: bool) -> Gap:
+        """Return the messages that were deleted after their delivery, perhaps without an ack."""
+        end = min(self._deleted, earlier.position)
+        has_delivered = self._deliveries > earlier.deliveries
+        if earlier.returned and not has_delivered:
+            remaining = min(self._total("num_ack_pending"), earlier.position - end)
+            lost = earlier.returned - remaining
+            return self._gap(max(end - lost, earlier.ack_floor), end)
+        if has_delivered and not is_reading:  # a consumer has crashed since the checkpoint
+            end = min(self._deleted, max(self._delivered))
+        # The server counts a deleted message as acknowledged.
+        return self._gap(earlier.ack_floor, end, is_certain=False)
+
+    def checkpoint(self, earlier: Checkpoint | None, *, is_leaving: bool = False) -> Checkpoint:
         """Return the present position, after its gaps have been recorded."""
         last = int(self.stream["state"]["last_seq"])
         pending = self._total("num_pending")
+        position = max(*self._delivered, self._deleted, 0 if pending else last)
         return Checkpoint(
             consumers=self._digest,
-            position=max(*self._delivered, self._deleted, 0 if pending else last),
+            position=position,
+            ack_floor=self._ack_floor(earlier, position),
             deliveries=self._deliveries,
             pending=pending,
             last=last,
@@ -114,6 +136,13 @@ class GroupState:
         """Whether a pull request is waiting for messages."""
         return self._total("num_waiting") > 0
 
+    def _ack_floor(self, earlier: Checkpoint | None, position: int) -> int:
+        waiting = (consumer for consumer in self.consumers if consumer["num_ack_pending"])
+        floors = [int(consumer["ack_floor"]["stream_seq"]) for consumer in waiting]
+        # The server's floor stays at the last ack, which for a rare subject is long ago.
+        known = earlier.ack_floor if earlier is not None and self._follows(earlier) else 0
+        return max(min(floors, default=position), known, self._deleted)
+
     def _follows(self, earlier: Checkpoint) -> bool:
         return earlier.consumers == self._digest and earlier.deliveries <= self._deliveries
 
@@ -124,6 +153,10 @@ class GroupState:
 
     def _total(self, name: str) -> int:
         return sum(int(consumer[name]) for consumer in self.consumers)
+
+    @property
+    def _is_compacted(self) -> bool:
+        return bool(self.stream["config"].get("max_msgs_per_subject") == 1)
 
     @property
     def _deleted(self) -> int:
@@ -219,8 +252,11 @@ class GapWatch:
         """The checkpoint, while the server does not take it."""
 
     @asynccontextmanager
-    async def watching(self) -> AsyncIterator[None]:
-        """Check before, during and after a subscription. Raises BrokerUnavailable at first."""
+    async def watching(self, returned: Collection[int]) -> AsyncIterator[None]:
+        """Check before, during and after a subscription. Raises BrokerUnavailable at first.
+
+        At the end, `returned` has the sequences that the subscription did not acknowledge.
+        """
         await self._check()
         repeating = asyncio.create_task(self._repeat())
         try:
@@ -230,7 +266,7 @@ class GapWatch:
             await asyncio.wait((repeating,))
             with suppress(BrokerUnavailable, TimeoutError):  # the checkpoint stays
                 async with timeout_after(_LEAVE_TIMEOUT):
-                    await self._check(is_leaving=True)
+                    await self._check(returned, is_leaving=True)
 
     async def _repeat(self) -> None:
         while True:
@@ -238,15 +274,16 @@ class GapWatch:
             with suppress(BrokerUnavailable):  # the subscription detects outages itself
                 await self._check()
 
-    async def _check(self, *, is_leaving: bool = False) -> None:
+    async def _check(self, returned: Collection[int] = (), *, is_leaving: bool = False) -> None:
         api = await self._connect()
         earlier = self._unstored or await read_checkpoint(api, self._parts[0], self._group)
         if (state := await read_state(api, self._parts, self._group)) is None:
             return
-        for gap in state.gaps(earlier, is_reading=self._has_checked or state.has_reader):
+        gaps = state.gaps(earlier, is_reading=self._has_checked or state.has_reader)
+        for gap in (*state.deleted_among(returned), *gaps):
             await self._record(gap)
         self._has_checked = True
-        if (checkpoint := state.checkpoint(is_leaving=is_leaving)) != earlier:
+        if (checkpoint := state.checkpoint(earlier, is_leaving=is_leaving)) != earlier:
             await self._store(api, checkpoint)
 
     async def _store(self, api: JetStream, checkpoint: Checkpoint) -> None:

@@ -40,9 +40,11 @@ class Partition(Subscription, PartitionReader[NatsDelivery]):
     consumer's sequence numbers shows that a message went elsewhere, and interrupts the reader.
     """
 
-    def __init__(self, client: Client, names: Names, group: str, *, prefetch: int) -> None:
+    def __init__(
+        self, client: Client, names: Names, group: str, *, prefetch: int, returned: set[int]
+    ) -> None:
         """Consume the partition that `names` is for."""
-        super().__init__(client, names, group, prefetch=prefetch)
+        super().__init__(client, names, group, prefetch=prefetch, returned=returned)
         self._collecting = True
         self._wanted = 0
         """While collecting: how many messages to pull."""

@@ -47,14 +47,20 @@ The margin is needed because the server's timer starts before ours.
 class Subscription(BufferedSubscription["NatsDelivery"]):
     """Iterates over deliveries until `leave`. Raises BrokerUnavailable if the broker is lost."""
 
-    def __init__(self, client: Client, names: Names, group: str, *, prefetch: int) -> None:
-        """Consume for `group`, holding at most `prefetch` messages."""
+    def __init__(
+        self, client: Client, names: Names, group: str, *, prefetch: int, returned: set[int]
+    ) -> None:
+        """Consume for `group`, holding at most `prefetch` messages.
+
+        `leave` adds the sequences of the messages that it returns to `returned`.
+        """
         super().__init__()
         self._client = client
         self._names = names
         self.partition = names.partition
         self._group = group
         self._prefetch = prefetch
+        self._returned = returned
         self._inbox = f"{client.options.inbox_prefix}.{uuid4().hex}"
         self.failure_store = FailureStore(names, group, client.api)
         self._loop = asyncio.get_running_loop()
@@ -125,6 +131,7 @@ class Subscription(BufferedSubscription["NatsDelivery"]):
         held = [one for one in rest if not one.lost]
         self._ready.clear()
         self._in_flight.clear()
+        self._returned.update(delivery.metadata.sequence for delivery in held)
         if held:
             connection = await self._client.connection()
             connection.write(b"".join(_ack_command(one, NAK) for one in held))

@@ -80,10 +80,17 @@ class StreamGap:
     def _gap(self) -> Gap | None:
         if not self._note:
             return None
-        entry, start, count = self._note.decode().split()
+        entry, start, count, *marks = self._note.decode().split()
         log = f"stream {self._keys[0].decode()} after entry {entry}"
         end = int(start) + int(count)
-        return Gap(group=self._group, topic=self._topic, log=log, start=int(start), end=end)
+        return Gap(
+            group=self._group,
+            topic=self._topic,
+            log=log,
+            start=int(start),
+            end=end,
+            is_certain=not marks,
+        )
 
 
 class GapWatch:

@@ -1,6 +1,7 @@
 -- KEYS: the stream, the note of its gap, a key that exists briefly after a consumer has left.
 -- ARGV: group, and 'read', 'note', 'start', 'forget' or 'leave'.
 -- A note is "ID START COUNT": after the entry ID, which was number START, COUNT entries were lost.
+-- It ends with ' ?' if the group may have read them.
 -- 'forget' deletes the note in ARGV[3]; 'start' only gives a new group its number of read entries.
 -- Returns the note or '', that number or -1 if it cannot be trusted, and the time. After a trusted
 -- result, 'note' takes its number and time, a consumer, and how many entries that has read since.
@@ -48,13 +49,14 @@ if not group or not added then return {note, -1, now} end
 -- `read` is unknown for a new group and after XGROUP SETID, and too low on a promoted replica.
 local read, last = group['entries-read'], group['last-delivered-id']
 local removed, deleted_id = added - info.length, info['max-deleted-entry-id']
-local passed, is_loss = earlier and read, false
+local passed, is_loss, is_certain = earlier and read, false, true
 if not is_before(last, info['last-generated-id']) then
   passed, is_loss = added, earlier ~= nil
 elseif info.length == 0 or is_before(last, info['first-entry'][1]) then
-  -- A group that deletes what it has handled is always before the first entry.
+  -- A group that deletes what it has handled is always before the first entry, so that a `read`
+  -- which is too low looks like a trim.
   local deletes_handled = last ~= '0-0' and last == deleted_id
-  passed, is_loss = removed, earlier ~= nil or not deletes_handled
+  passed, is_loss, is_certain = removed, true, earlier ~= nil or not deletes_handled
 end
 local lost = is_loss and read and math.max(passed - read, 0) or 0
 
@@ -66,7 +68,9 @@ end
 
 if lost > 0 then
   local id, start, count = string.match(note, '(%S+) (%d+) (%d+)')
-  note = string.format('%s %.0f %.0f', id or last, start or read, (count or 0) + lost)
+  local was_certain = id and note:sub(-1) ~= '?'
+  local mark = (is_certain or was_certain) and '' or ' ?'
+  note = string.format('%s %.0f %.0f%s', id or last, start or read, (count or 0) + lost, mark)
   if action == 'note' then redis.call('SET', KEYS[2], note) end
 end
 local may_count = action == 'note' or (action == 'start' and not read)
