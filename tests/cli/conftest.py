@@ -1,6 +1,7 @@
 """Shops for the tests of the command line."""
 
 import os
+import sys
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -43,3 +44,9 @@ def shop(empty_shop: Shop) -> Shop:
     (empty_shop.path / "postroom.toml").write_text(CONFIG)
     assert empty_shop.cli("init").code == 0
     return empty_shop
+
+
+@pytest.fixture(autouse=True)
+def _without_gevent(monkeypatch):
+    """A library of an earlier test may have imported it, which changes the choice of the loop."""
+    monkeypatch.delitem(sys.modules, "gevent", raising=False)

@@ -58,7 +58,7 @@ async def test_a_long_call_is_seen_and_cancelled_and_its_key_continues(jobs, kin
 
     assert (attempt.message_id, attempt.handler, attempt.key) == (message.id, "long", "k")
     assert (attempt.attempt, attempt.progress) == (1, "<b>row 7</b>")
-    assert re.match(r"cancelled by ann, while at .*test_running.py:\d+ \(long", notes[0].error)
+    assert re.match(r"cancelled by ann, while at .*running_tasks.py:\d+ \(long", notes[0].error)
     assert (dead.error, dead.blocks) == ("cancelled by ann", False)
     assert replacement.replacement_reason() is None
 
