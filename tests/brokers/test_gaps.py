@@ -454,6 +454,23 @@ async def test_nats_message_that_is_deleted_while_it_is_held_may_be_lost(nats):
             assert await nats.possible_losses() == [1]
 
 
+@pytest.mark.parametrize("partitions", [None])
+async def test_nats_messages_that_a_peer_acknowledges_are_no_certain_loss(nats):
+    await nats.send(3)
+    subscribe = partial(nats.broker.subscribe, [nats.topic], group="billing", prefetch=9)
+    async with subscribe() as without_checkpoints:
+        held = [await anext(without_checkpoints) for _ in range(3)]
+        nats.broker.report_gaps("billing", asyncio.Queue().put)
+        async with subscribe():
+            pass
+        for delivery in held:
+            await delivery.ack()
+
+    await nats.delete_all()
+
+    assert (await nats.losses(), await nats.possible_losses()) == ([], [3])
+
+
 async def test_nats_deletions_of_other_subjects_are_no_certain_loss(nats):
     other = f"{nats.topic}-other"
     await nats.broker.apply_topology({"mail": [other]})

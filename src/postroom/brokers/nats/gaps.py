@@ -42,8 +42,9 @@ class Checkpoint:
     pending: int
     """The messages that it had yet to receive, all of them up to `last`."""
     last: int
-    returned: int = 0
-    """The unacknowledged messages, if a consumer has written this while it left."""
+    unacknowledged: int
+    returned: int
+    """Those of the unacknowledged messages that a consumer returned when it left."""
     removed_letters: int = 0
     """See `GroupState`; 0 if their replays may lie beyond `position`."""
 
@@ -82,7 +83,7 @@ class GroupState:
         end = min(self._deleted, max(self._deleted, min(self._delivered)) - delivered)
         # With other retentions, the first sequence moves with the acknowledgements of all groups.
         has_limits = config.get("retention") == "limits"
-        gaps = [self._unacknowledged(earlier, is_reading=is_reading)] if has_limits else []
+        gaps = self._unacknowledged(earlier, is_reading=is_reading) if has_limits else []
         replays = self._other_replays(earlier.removed_letters)
         if self._receives_everything and end - position > replays:
             gaps.append(self._gap(position, end))
@@ -102,23 +103,27 @@ class GroupState:
             return []
         return [self._gap(max(lost) - len(lost), max(lost))]
 
-    def _unacknowledged(self, earlier: Checkpoint, *, is_reading: bool) -> Gap:
-        """Return the messages that were deleted after their delivery, perhaps without an ack."""
-        end = min(self._deleted, earlier.position)
-        has_delivered = self._deliveries > earlier.deliveries
-        if earlier.returned and not has_delivered:
-            remaining = min(self._total("num_ack_pending"), earlier.position - end)
-            lost = earlier.returned - remaining
-            return self._gap(max(end - lost, earlier.ack_floor), end)
-        if has_delivered and not is_reading:  # a consumer has crashed since the checkpoint
-            end = min(self._deleted, max(self._delivered))
-        # The server counts a deleted message as acknowledged.
-        return self._gap(earlier.ack_floor, end, is_certain=False)
+    def _unacknowledged(self, earlier: Checkpoint, *, is_reading: bool) -> list[Gap]:
+        """Return the messages that were deleted after their delivery, perhaps without an ack.
 
-    def checkpoint(self, earlier: Checkpoint | None, *, is_leaving: bool = False) -> Checkpoint:
+        The server counts them as acknowledged, so only those that were returned are a certain loss.
+        """
+        end = min(self._deleted, earlier.position)
+        start = earlier.ack_floor
+        if self._deliveries == earlier.deliveries:
+            remaining = min(self._total("num_ack_pending"), earlier.position - end)
+            lost_after = min(max(end - earlier.returned + remaining, start), end)
+            gone_after = max(end - earlier.unacknowledged + remaining, start)
+            return [self._gap(lost_after, end), self._gap(gone_after, lost_after, is_certain=False)]
+        if not is_reading:  # a consumer has crashed since the checkpoint
+            end = min(self._deleted, max(self._delivered))
+        return [self._gap(start, end, is_certain=False)]
+
+    def checkpoint(self, earlier: Checkpoint | None, returned: int) -> Checkpoint:
         """Return the present position, after its gaps have been recorded."""
         last = int(self.stream["state"]["last_seq"])
         pending = self._total("num_pending")
+        unacknowledged = self._total("num_ack_pending")
         position = max(*self._delivered, self._deleted, 0 if pending else last)
         return Checkpoint(
             consumers=self._digest,
@@ -127,7 +132,8 @@ class GroupState:
             deliveries=self._deliveries,
             pending=pending,
             last=last,
-            returned=self._total("num_ack_pending") if is_leaving else 0,
+            unacknowledged=unacknowledged,
+            returned=min(returned, unacknowledged),
             removed_letters=0 if pending else self.removed_letters,
         )
 
@@ -266,7 +272,7 @@ class GapWatch:
             await asyncio.wait((repeating,))
             with suppress(BrokerUnavailable, TimeoutError):  # the checkpoint stays
                 async with timeout_after(_LEAVE_TIMEOUT):
-                    await self._check(returned, is_leaving=True)
+                    await self._check(returned)
 
     async def _repeat(self) -> None:
         while True:
@@ -274,7 +280,7 @@ class GapWatch:
             with suppress(BrokerUnavailable):  # the subscription detects outages itself
                 await self._check()
 
-    async def _check(self, returned: Collection[int] = (), *, is_leaving: bool = False) -> None:
+    async def _check(self, returned: Collection[int] = ()) -> None:
         api = await self._connect()
         earlier = self._unstored or await read_checkpoint(api, self._parts[0], self._group)
         if (state := await read_state(api, self._parts, self._group)) is None:
@@ -283,7 +289,7 @@ class GapWatch:
         for gap in (*state.deleted_among(returned), *gaps):
             await self._record(gap)
         self._has_checked = True
-        if (checkpoint := state.checkpoint(earlier, is_leaving=is_leaving)) != earlier:
+        if (checkpoint := state.checkpoint(earlier, len(returned))) != earlier:
             await self._store(api, checkpoint)
 
     async def _store(self, api: JetStream, checkpoint: Checkpoint) -> None:
