@@ -43,6 +43,7 @@ def other_app(tmp_path, monkeypatch):
         ({"tasks.py": CONSUMER.format("\n    name='tasks'")}, True),
         ({"tasks.py": "from . import workers", "workers.py": CONSUMER.format("NAME")}, True),
         ({"tasks.py": CONSUMER.format('\n    "mail"')}, False),
+        ({"tasks.py": "# postroom\nclass Client:\n    def cleanup(self): ..."}, False),
         ({"tasks.py": "import celery\ndef cleanup(): ..."}, False),
         ({"tasks.py": "# postroom\ndef cleanup_mail(): cleanup.defer()"}, False),
         ({"tasks.py": "", "models.py": "def cleanup(): ...", "tests/cases.py": TASK}, False),
@@ -61,6 +62,7 @@ def test_only_an_app_that_may_change_the_call_is_imported(other_app, files, is_i
     [
         ({"tasks.py": TASK}, False),
         ({"tasks.py": f"import worker_only_package\n{TASK}"}, True),
+        ({"tasks.py": f"raise SystemExit(1)\n{TASK}"}, True),
         ({"jobs.py": TASK}, True),
     ],
 )

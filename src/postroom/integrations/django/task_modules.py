@@ -19,7 +19,8 @@ from django.utils.module_loading import module_has_submodule
 
 from postroom.errors import SettingsError
 
-_NAMES = re.compile(r"""\bdef\s+(\w+)|\bname\s*=\s*["']([^"']+)""")
+_NAMES = re.compile(r"""\bdef\s+(\w+)\b(?!\(\s*(?:self|cls)\b)|\bname\s*=\s*["']([^"']+)""")
+"""Functions other than methods, and given names."""
 _TASK_CONSUMER = re.compile(r"""DjangoConsumer\((?!\s*(?:name\s*=\s*)?["'](?!tasks["']))""")
 """Any consumer whose name is not evidently another."""
 _OTHER_QUEUE = re.compile(r"celery|dramatiq|huey|django_rq|procrastinate|django[._]tasks")
@@ -62,7 +63,7 @@ def import_related_modules(name: str | None, *, find_consumer: bool) -> None:
         has_namesake = any(name in source.names for source in sources)
         has_consumer = find_consumer and any(source.has_task_consumer for source in sources)
         if has_namesake or has_consumer or not has_text:
-            with suppress(Exception):  # the checks and the worker report it
+            with suppress(Exception, SystemExit):  # the checks and the worker report it
                 import_module(module)
 
 
