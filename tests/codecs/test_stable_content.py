@@ -5,8 +5,10 @@ import os
 import subprocess
 import sys
 from dataclasses import dataclass
+from typing import Annotated
 from uuid import UUID
 
+import pydantic
 import pytest
 
 from postroom import Message, message
@@ -114,3 +116,21 @@ def test_a_set_that_its_serializer_has_sorted_stays_as_it_is():
     document = json.dumps(sorted(tags), separators=(",", ":"), ensure_ascii=False).encode()
 
     assert with_sorted_sets(document, tags) == document
+
+
+def test_a_pydantic_serializer_keeps_its_own_order():
+    def by_number(values):
+        return sorted(values, key=int)
+
+    class Sizes(pydantic.BaseModel):
+        widths: set[str]
+        heights: Annotated[set[str], pydantic.PlainSerializer(by_number)]
+
+        @pydantic.field_serializer("widths")
+        def write_widths(self, values):
+            return by_number(values)
+
+    event = Sizes(widths={"9", "10"}, heights={"8", "11"})
+    document = event.model_dump_json().encode()
+
+    assert with_sorted_sets(document, event) == b'{"widths":["9","10"],"heights":["8","11"]}'

@@ -231,3 +231,12 @@ def test_an_envelope_of_an_ignored_type_stays_wrapped(simple):
 
     assert identity_error(delivery).action == "ignore"
     assert handled(simple, arrived("own"), errors=errors)[1] == "placed"
+
+
+def test_an_envelope_for_the_topics_handler_is_never_ignored(simple):
+    consumer = bare_consumer(simple, errors={UnknownType: "ignore"})
+    consumer.on("shop.placed", topic="orders")(lambda _: None)
+
+    delivery = Identifier(consumer).of_sample(Sample(message=arrived()))
+
+    assert "it has no id" in identity_error(delivery).reason

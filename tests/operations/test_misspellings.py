@@ -21,6 +21,7 @@ JSON = b'{"data": {"eventId": "1", "eventType": "paid"}, "orderId": null, "order
         (ids.body("orderId"), JSON, None),
         (ids.body("messageId"), JSON, None),
         (ids.header("event-id"), JSON, None),
+        (ids.header("x-request-id"), JSON, None),
         (ids.native, JSON, None),
     ],
 )

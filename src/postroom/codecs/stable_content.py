@@ -60,7 +60,23 @@ def _parts(value: Any) -> list[object]:
     if isinstance(value, list | tuple | set | frozenset):
         return list(value)
     names: Iterable[str] = field_names(type(value)) or getattr(value, "__dict__", ())
-    return [getattr(value, name, None) for name in list(names)]
+    return [getattr(value, name, None) for name in list(names) if not _has_serializer(value, name)]
+
+
+def _has_serializer(model: object, name: str) -> bool:
+    """Return whether a pydantic model writes the field itself, and so chooses its order."""
+    decorators = getattr(type(model), "__pydantic_decorators__", None)
+    if decorators is None:
+        return False
+    serializers = decorators.field_serializers.values()
+    named = {field for serializer in serializers for field in serializer.info.fields}
+    field = getattr(type(model), "__pydantic_fields__", {}).get(name)
+    annotations = {type(annotation).__name__ for annotation in getattr(field, "metadata", ())}
+    return bool(
+        decorators.model_serializers
+        or named & {name, "*"}
+        or annotations & {"PlainSerializer", "WrapSerializer"}
+    )
 
 
 def _has_only_numbers(value: object) -> bool:

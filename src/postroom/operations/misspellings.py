@@ -24,7 +24,9 @@ def similar_id_field(consumer: Consumer, message: Message) -> str | None:
             present = _body_fields(consumer, message)
         if name in present:
             continue
-        fields = {field.lower(): field for field in sorted(present)}
+        # A prefix makes another field, as in `x-request-id`.
+        initial = name[:1].lower()
+        fields = {field.lower(): field for field in sorted(present) if field[:1].lower() == initial}
         if similar := get_close_matches(name.lower(), fields, n=1, cutoff=_MIN_SIMILARITY):
             return fields[similar[0]]
     return None

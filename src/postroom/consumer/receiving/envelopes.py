@@ -23,18 +23,21 @@ def event_to_handle(options: ConsumerOptions, message: Message) -> Message | Non
     """
     if message.type not in {"", message.topic} or b'"specversion"' not in message.payload:
         return None
+    ignores_unknown = options.errors.get(UnknownType) == "ignore"
     if options.ids is not own or message.id or sender_id(message):
         ignores_body = options.ids in (own, native, position, every_delivery)
         is_put = message.content_type == JSON and made_at(message.id) is not None
         if is_put or not ignores_body or options.type_from or options.handlers.find(message):
             return None
-        ignores_unknown = options.errors.get(UnknownType) == "ignore"
         if ignores_unknown and not has_name_of_source(options.source, message):
             return None
     event = unlabelled_event(message)
-    if event and event.type == _DAPR_DEFAULT_TYPE and not options.handlers.find(event):
+    if event is None or options.handlers.find(event):
+        return event
+    if event.type == _DAPR_DEFAULT_TYPE:
         return replace(event, type=message.type)
-    return event
+    # The topic's handler wants it, so a dead letter is safer than ignoring its inner type.
+    return None if ignores_unknown and options.handlers.find(message) else event
 
 
 def was_put_wrapped(options: ConsumerOptions, message: Message) -> bool:
