@@ -15,7 +15,6 @@ import asyncmy
 import asyncpg
 import psycopg
 import pymysql
-import pytest
 
 from postroom import connections
 from postroom.stores.ddl import table_names
@@ -24,7 +23,6 @@ from postroom.stores.mysql import MysqlStore
 from postroom.stores.postgresql import PostgresqlStore
 from postroom.stores.sqlite import SqliteStore
 from tests.support import mysql, postgresql, servers
-from tests.support.servers import mysql_servers, needed, postgresql_servers
 from tests.sweep.faults import KINDS
 
 _TABLES = (
@@ -52,11 +50,6 @@ _POSTGRESQL_ERRORS = {
     kind: partial(psycopg.errors.lookup(code), f"injected {kind}")
     for kind, code in zip(KINDS, ("08006", "57014", "40P01", "42501"), strict=True)
 }
-DATABASES = [
-    "sqlite",
-    pytest.param("postgresql", marks=needed(postgresql_servers(), "PostgreSQL")[0].marks),
-    pytest.param("mysql", marks=needed(mysql_servers(), "MySQL")[0].marks),
-]
 
 
 class _Backend(ExitStack):

@@ -14,8 +14,8 @@ import pytest
 
 from postroom.consumer import Consumer
 from postroom.operations import Operations
+from tests.support.sweep_databases import DATABASES
 from tests.sweep import application, checker, commands, foreign, history, journal, stuck_ticks
-from tests.sweep.backends import DATABASES
 from tests.sweep.planted import BUGS, SOURCE
 from tests.sweep.simulate import shrink
 

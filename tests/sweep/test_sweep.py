@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.sweep.backends import DATABASES
+from tests.support.sweep_databases import DATABASES
 from tests.sweep.faults import Call, Fault, covering
 from tests.sweep.setups import EACH_OPTION, SETUPS
 from tests.sweep.workload import LINES, ORDERS, Invoice, problems_in
