@@ -7,6 +7,7 @@ import pytest
 from nats.js.api import ConsumerConfig
 
 from postroom.brokers.nats import NatsBroker
+from postroom.brokers.nats.jetstream import JetStream
 from postroom.errors import RefusedForNow, SettingsError
 from tests.brokers.nats.fixtures import (
     SOON,
@@ -210,3 +211,21 @@ async def test_a_topic_that_no_group_wants_is_refused(broker: NatsBroker, topic:
 
     assert kinds(results) == [None, RefusedForNow]
     assert results[1].no_subscribers
+
+
+async def test_a_stream_that_a_peer_creates_at_the_same_time_is_used(jetstream, monkeypatch):
+    create = JetStream.create_stream
+
+    async def create_after_peer(api, config):
+        await create(api, {**config, "description": "of the peer"})
+        await create(api, config)
+
+    monkeypatch.setattr(JetStream, "create_stream", create_after_peer)
+    broker = NatsBroker(jetstream.url, stream=jetstream.stream)
+    await broker.open()
+    try:
+        await broker.apply_topology({"billing": [jetstream.topic]})
+
+        assert [queue.group for queue in await broker.queues()] == ["billing"]
+    finally:
+        await broker.close()

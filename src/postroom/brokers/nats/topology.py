@@ -338,8 +338,14 @@ async def _stream(api: JetStream, wanted: Mapping[str, Any], subjects: Sequence[
     name = wanted["name"]
     found = await api.stream(name)
     if found is None:
-        await _create_stream(api, wanted)
-        return
+        try:
+            await _create_stream(api, wanted)
+        except SettingsError:
+            # Another client may have created it meanwhile, with its own subjects.
+            if (found := await api.stream(name)) is None:
+                raise
+        else:
+            return
     config = found["config"]
     for option in (
         "num_replicas",
