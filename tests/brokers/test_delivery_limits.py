@@ -399,6 +399,7 @@ class Conformance:
         worker = new_worker(queue, "service")
         route = inbox_route("billing")
         open_broker_ = queue.open
+        unsubscribes = []
 
         async def open_pausing():
             broker = await open_broker_()
@@ -409,7 +410,12 @@ class Conformance:
                 async with subscribe(*args, **options) as deliveries:
                     if worker.down:
                         await pause()
-                    yield deliveries
+                    try:
+                        yield deliveries
+                    finally:
+                        unsubscribes.append("started")
+                        await asyncio.sleep(0.01)
+                        unsubscribes.append("not interrupted")
 
             broker.subscribe = subscribe_and_pause
             return broker
@@ -432,6 +438,8 @@ class Conformance:
             worker.down.clear()
             await worker.store.resume(route, actor="test", reason="")
             await require_all_handled(worker)
+
+        assert unsubscribes.count("started") == unsubscribes.count("not interrupted")
 
     async def test_restarts_during_a_pause_lose_nothing(self, queue, new_worker):
         await queue.send(ORDERS)

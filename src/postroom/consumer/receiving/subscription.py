@@ -164,8 +164,10 @@ class Subscription:
             self._report_recovery()
             is_counted = self._held.note_subscribed(deliveries)
             if self._operator_pause.current and not is_counted:  # since the broker was asked
+                self._ending = True
                 self._state.end(_BY_OPERATOR)
-                return
+                # `_consume` now cancels this task, which must not interrupt the unsubscribe.
+                await asyncio.Event().wait()
             worker = self._worker()
             if self._operator_pause.current:
                 await worker.pause()
