@@ -275,10 +275,10 @@ BUGS = {
     ),
     "subscription-ignores-a-pause": Bug(
         "consumer/receiving/subscription.py",
-        "self._state.end(_BY_OPERATOR)",
+        "self._state.pause(None)",
         "pass",
         "received in a pause",
-        seed=11,
+        seed=16,
     ),
     "expired-message-starts": Bug(
         "consumer/stored/worker.py",
