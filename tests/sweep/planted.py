@@ -667,8 +667,8 @@ BUGS = {
     ),
     "busy-lane-is-given-up-at-a-stop": Bug(
         "relay/leases.py",
-        "if lane not in self._busy)",
-        "if True)",
+        "values() if lane not in self._busy)",
+        "values())",
         "published without a lease",
         seed=16,
     ),
