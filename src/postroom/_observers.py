@@ -3,6 +3,8 @@
 import logging
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import contextmanager
+from functools import cache
+from types import CoroutineType
 from typing import TypeVar
 
 from postroom._internal.sensitive_errors import is_sensitive_error, without_frames
@@ -21,7 +23,7 @@ class Observers:
     def __init__(self, observers: Iterable[Observer] = ()) -> None:
         """Take the observers in the order in which they are called."""
         self._observers = tuple(observers)
-        self._by_type: dict[type[Event], list[Observer]] = {}
+        self._by_type: dict[type[Event], list[Callable[[Event], object]]] = {}
         self._version = Observers._latest
 
     @staticmethod
@@ -45,9 +47,12 @@ class Observers:
             by_type[kind] = observers
         for observer in observers:
             try:
-                observer(event)
+                result_type = type(observer(event))
             except Exception as error:
                 _log_failure(observer, [event], error)
+            else:
+                if result_type is CoroutineType:
+                    _warn_not_awaited(getattr(observer, "__name__", type(observer).__name__))
 
     def emit_each(self, make: Callable[[T], Event], items: Sequence[T]) -> None:
         """Emit an event for each item. All must share a type, and a route or consumer.
@@ -93,7 +98,16 @@ def has_sensitive_message(event: Event) -> bool:
     return any(is_sensitive(entry.message) for entry in entries)
 
 
-def _log_failure(observer: Observer, events: Sequence[Event], error: BaseException) -> None:
+@cache  # one warning for each name
+def _warn_not_awaited(name: str) -> None:
+    _log.warning(
+        "the observer %s never runs, because it is async and observers are not awaited: "
+        "define it with `def`, and pass slow work to a thread pool",
+        name,
+    )
+
+
+def _log_failure(observer: object, events: Sequence[Event], error: BaseException) -> None:
     if is_sensitive_error(error) or any(map(has_sensitive_message, events)):
         error = without_frames(error)
     _log.error("observer %r failed on %s", observer, type(events[0]).__name__, exc_info=error)

@@ -1,5 +1,6 @@
 """The events of a batch: built-in observers only count them, and all others get each one."""
 
+import asyncio
 import logging
 from datetime import UTC, datetime, timedelta
 
@@ -110,3 +111,33 @@ def test_a_failing_exporter_is_logged_and_stops_no_other_observer(caplog):
     Observers([EventMetrics(object()), seen.append]).emit_each(sent, [1, 2])
 
     assert (len(seen), caplog.text.count("failed on Sent")) == (2, 1)
+
+
+@pytest.mark.filterwarnings("ignore:coroutine .* was never awaited")
+def test_an_async_observer_gets_one_warning(caplog):
+    async def send_alert(event):
+        pass
+
+    class Pager:
+        async def __call__(self, event):
+            pass
+
+    seen = []
+    observers = Observers([send_alert, Pager(), seen.append])
+
+    observers.emit(sent(1))
+    observers.emit_each(sent, [2, 3])
+
+    problems = [message.partition(",")[0] for message in caplog.messages]
+    assert problems == ["the observer send_alert never runs", "the observer Pager never runs"]
+    assert len(seen) == 3
+
+
+async def test_an_observer_that_starts_a_task_gets_no_warning(caplog):
+    queue = asyncio.Queue()
+    event = sent(1)
+
+    Observers([lambda event: asyncio.create_task(queue.put(event))]).emit(event)
+
+    assert await queue.get() is event
+    assert caplog.messages == []
