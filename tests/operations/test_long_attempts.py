@@ -150,6 +150,24 @@ async def test_status_counts_running_calls_apart_from_ready_ones_and_workers():
         text = screen(await Operations(shop).status())
 
     assert "ready running waiting held dead oldest workers handled ids tasks 0 7 0 0 0" in text
+    assert "scheduled" not in text
+
+
+async def test_status_counts_delayed_calls():
+    app = Postroom(Settings(broker="memory:"), store=MemoryStore())
+
+    @app.task(consumer=app.consumer("tasks", broker=None, begin=app.store.begin))
+    def remind():
+        pass
+
+    async with app:
+        with app.store.begin() as transaction:
+            remind.defer(transaction)
+            remind.using(delay="24h").defer(transaction)
+            remind.using(delay="48h").defer(transaction)
+        text = screen(await Operations(app).status())
+
+    assert "consumer tasks: 2 scheduled for later" in text
 
 
 async def test_a_triggered_run_is_shown_as_running():

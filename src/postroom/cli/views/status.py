@@ -160,7 +160,8 @@ def tables(status: Status) -> list[RenderableType]:
     if status.relays:
         parts += [_relay_table(status), Text()]
     if status.consumers:
-        parts += [_consumer_table(status), Text(), *attempt_lines(status)]
+        parts += [_consumer_table(status), Text()]
+        parts += [*_scheduled_lines(status), *attempt_lines(status)]
         parts += _skip_table({None: status})
     if status.schedules:
         parts += [_schedule_table(status), Text()]
@@ -270,6 +271,16 @@ def _consumer_table(status: Status) -> RenderableType:
     ]
     columns = ("consumer", "ready", "running", *states, "oldest", "workers", "handled ids")
     return build_table(columns, rows)
+
+
+def _scheduled_lines(status: Status) -> list[Text]:
+    """Render the counts of delayed messages; another column would not fit in 80 characters."""
+    lines = [
+        Text(printable(f"consumer {inbox.name}: {count} scheduled for later", kept=""))
+        for inbox in status.consumers
+        if (count := inbox.counts[State.SCHEDULED])
+    ]
+    return [*lines, Text()] if lines else []
 
 
 def _skip_table(statuses: Mapping[str | None, Status]) -> list[RenderableType]:
