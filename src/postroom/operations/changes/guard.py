@@ -209,7 +209,7 @@ def replay_warnings(
         others = " (and others)" if len(set(keys)) > 1 else ""
         message = (
             f"the replay may be out of order for the key {keys[0][:100]!r}{others}: the key is not "
-            "parked, so its later messages run before the replayed one"
+            "parked, so any later messages run before the replayed one"
         )
         yield Notice(code="out_of_order", message=message)
     if earlier := overtaken(refs, list(other_causes)):
