@@ -13,11 +13,35 @@ from tests.support import postgresql
 from tests.support.rabbitmq import sandbox
 from tests.support.servers import missing, needed, postgresql_servers, rabbitmq_servers
 from tests.support.takeover import Service, take_over
+from tests.support.waiting import until
 
 pytestmark = [pytest.mark.soak, pytest.mark.crash, pytest.mark.timeout(900)]
 
 PRODUCER = Path(__file__).with_name("OrderProducer.java")
 QUEUE = "billing.orders"
+
+
+class StaggeredService(Service):
+    """Starts a further worker only while another one is active.
+
+    A quorum queue cannot refuse a second consumer, so two that subscribe at the same moment can
+    reorder keys. docs/drivers/rabbitmq.md states that limit.
+    """
+
+    _started = 0
+
+    def start_worker(self):
+        super().start_worker()
+        self._started += 1
+        self.wait_for(1)
+        self._wait_for_log("is standing by", times=self._started - 1)
+
+    def kill_active_worker(self):
+        super().kill_active_worker()
+        self._wait_for_log("has taken over", times=self._started - 1)
+
+    def _wait_for_log(self, text, *, times):
+        asyncio.run(until(lambda: self.log().count(text) >= times))
 
 
 async def consume(url, count):
@@ -47,7 +71,8 @@ def test_killed_workers_take_over_a_queue(tmp_path, rabbit, server, queue_type):
         sandbox(rabbit.url) as vhost,
         restricted(vhost, read=f"^{QUEUE}$") as url,
     ):
-        service = Service(tmp_path, database=database, broker=url, source=Source(queue=QUEUE))
+        create = StaggeredService if queue_type == "quorum" else Service
+        service = create(tmp_path, database=database, broker=url, source=Source(queue=QUEUE))
         take_over(service, send=send, consume=lambda count: asyncio.run(consume(vhost.url, count)))
 
     assert "is standing by" in service.log()
