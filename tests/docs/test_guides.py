@@ -2,16 +2,13 @@
 
 import pytest
 
-from tests.support.manual import ROOT, blocks, follow
+from tests.support.manual import ROOT, blocks, follow, run
+from tests.support.postgresql import database
 
 TESTED_ELSEWHERE = {"application", "django", "fastapi", "incident"}
 WITHOUT_A_PROGRAM = {
     "existing-system",  # leads to three other guides
-    "failover",  # these have commands for the reader's own servers
-    "hosted-databases",
-    "production",
-    "runbook",
-    "windows",
+    "runbook",  # examines the program of `failures`
 }
 ALL_GUIDES = {path.stem for path in (ROOT / "docs/guides").glob("*.md")}
 GUIDES = sorted(ALL_GUIDES - TESTED_ELSEWHERE - WITHOUT_A_PROGRAM)
@@ -51,4 +48,19 @@ def test_the_opening_on_servers(guide, postgresql, rabbitmq, tmp_path, monkeypat
     monkeypatch.setenv("POSTGRES_URL", postgresql)
     monkeypatch.setenv("AMQP_URL", rabbitmq)
 
-    follow(opening(guide), tmp_path)
+    with database(postgresql) as standby:
+        monkeypatch.setenv("STANDBY_URL", standby)
+        follow(opening(guide), tmp_path)
+
+
+@pytest.mark.soak
+@pytest.mark.slow
+def test_the_opening_of_the_runbook(tmp_path):
+    follow(opening("failures")[:1], tmp_path)
+    run("postroom --app shop:app init", tmp_path)
+    run("python shop.py", tmp_path)
+    run("postroom --app shop:app run --until-empty", tmp_path)
+    commands = opening("runbook")
+
+    assert commands
+    follow(commands, tmp_path)

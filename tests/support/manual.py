@@ -72,8 +72,11 @@ def run(command: str, folder: Path) -> str:
 
 def run_console(text: str, folder: Path) -> None:
     """Run the commands of a console block, one after the other, and compare what they print."""
+    exports = ""
     for command, shown in re.findall(r"^\$ (.+)\n((?:(?!\$ ).*\n)*)", text, flags=re.MULTILINE):
-        printed = run(command, folder)
+        printed = run(exports + command, folder)
+        if command.startswith("export "):  # each command has a shell of its own
+            exports += f"{command}\n"
         assert matches(shown, printed), f"{command}\n{printed}"
 
 
