@@ -11,11 +11,15 @@ from sqlalchemy.ext.asyncio import async_scoped_session, async_sessionmaker
 from sqlalchemy.orm import Session, scoped_session, sessionmaker
 
 from postroom import Postroom, Route, Settings
+from postroom.codecs import encode
 from postroom.connections.captures import captures
+from postroom.consumer import Result
 from postroom.errors import SettingsError
 from postroom.integrations.asgi import Lifespan
 from postroom.stores.memory import MemoryStore
 from postroom.testing import fixtures
+from postroom.testing.delivering import deliver
+from postroom.testing.handler_check import check_handler
 from postroom.testing.harness import Harness
 from tests.cli.conftest import postgresql  # noqa: F401
 from tests.integrations.conftest import Changed, Order, OrderChanged, OrderPlaced, place, template  # noqa: F401
@@ -159,6 +163,33 @@ def test_the_test_may_have_its_own_engine(place, engine):
         outbox.drain()
 
     assert (place.orders(), app.store.name) == (["1"], "postgresql")
+
+
+@on_sqlite
+def test_deliver_and_check_handler_use_the_engine_of_the_test(place, engine):
+    app = Postroom.from_engine(create_engine("postgresql+psycopg://127.0.0.1:1/shop"))
+    billing = app.consumer("billing")
+    billing.on(OrderPlaced)(lambda order, context: context.connection.add(Order(order.order_id)))
+    order = encode(OrderPlaced("1"))
+
+    with Harness(app, engine=engine):
+        results = asyncio.run(deliver(billing, order, order))
+        check_handler(billing, OrderPlaced("2"))
+
+    assert results == [Result.DONE, Result.DUPLICATE]
+    assert sorted(place.orders()) == ["1", "2"]
+
+
+def test_deliver_logs_why_it_returns_a_message(tmp_path, caplog):
+    engine = create_engine(f"sqlite:///{tmp_path}/without_tables.db")
+    billing = Postroom.from_engine(engine, broker=NO_BROKER).consumer("billing")
+    billing.on(OrderPlaced)(lambda _: None)
+
+    results = asyncio.run(deliver(billing, OrderPlaced("1")))
+    engine.dispose()
+
+    assert results == [Result.RETURNED]
+    assert "no such table: postroom_inbox" in caplog.text
 
 
 @pytest.mark.soak

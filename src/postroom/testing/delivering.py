@@ -5,8 +5,10 @@ from dataclasses import replace
 from datetime import UTC, datetime, timedelta
 from zlib import crc32
 
+from postroom.app import Postroom
 from postroom.brokers.memory import MemoryBroker
 from postroom.codecs.encoding import encode
+from postroom.connections.captures import captures
 from postroom.consumer import Consumer, Result
 from postroom.message import Entry, Message
 from postroom.testing.clock import ManualClock
@@ -34,6 +36,7 @@ async def deliver(consumer: Consumer, *events: object) -> list[Result]:
 
         assert await deliver(billing, OrderPlaced("42", 990)) == [Result.DONE]
     """
+    consumer = _on_test_engine(consumer)
     messages = [encode(event) for event in events]
     addressed = [replace(one, topic=one.topic or one.type) for one in messages]
     results = []
@@ -50,6 +53,15 @@ async def deliver(consumer: Consumer, *events: object) -> list[Result]:
     finally:
         consumer.close()
     return results
+
+
+def _on_test_engine(consumer: Consumer) -> Consumer:
+    """Return a copy with the harness's store, if its `engine` is another kind of database."""
+    app = getattr(consumer.begin, "__self__", None)
+    if not isinstance(app, Postroom) or id(consumer.store) not in captures:
+        return consumer
+    is_same_kind = type(app.store) is type(consumer.store)
+    return consumer if is_same_kind else replace(consumer, store=app.store)
 
 
 def runnable(entries: Sequence[Entry], now: datetime, failed: Container[str]) -> list[Entry]:

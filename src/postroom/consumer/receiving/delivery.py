@@ -1,6 +1,7 @@
 """Process deliveries, singly or in batches, and report each result to the broker."""
 
 import asyncio
+import logging
 from collections import deque
 from collections.abc import Sequence
 from contextlib import suppress
@@ -62,6 +63,8 @@ from postroom.outcome import Dead, Retry
 from postroom.relay.plan import EXPIRED
 from postroom.retry import RetryAfter
 from postroom.store import Kept
+
+_log = logging.getLogger("postroom")
 
 _TIMER_PRECISION = 0.02
 """Seconds by which a timer may fire early."""
@@ -160,7 +163,10 @@ class DeliveryProcessor:
 
     async def process(self, delivery: Delivery) -> Result:
         """Handle the delivery, report the result to the broker, and return it."""
-        if await self._database.verify_begin() is not None:
+        reason = await self._database.verify_begin()
+        if reason is not None:
+            # Only `step` gets here, whose caller sees no pause and may have no observer.
+            _log.warning("consumer %s returns a delivery: %s", self._consumer, reason)
             return await self._release(delivery)
         error = identity_error(delivery)
         if error is not None and error.action == "ignore":
