@@ -237,6 +237,7 @@ def test_show_of_an_unknown_id_exits_with_4(shop: Shop) -> None:
         ("01a2987b-7c1e-7d55", "give the whole id"),
         ("01a2987b-7c1e-7d55-8f0e-2f1f5b6c7d8e", "sent messages are deleted by prune"),
         ("order-7", "sent messages are deleted by prune"),
+        ("order-7", "tasks, webhooks and local messages are kept only with keep_handled"),
     ],
 )
 def test_show_of_a_shortened_id_asks_for_the_whole(shop: Shop, given: str, cure: str) -> None:

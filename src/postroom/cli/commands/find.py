@@ -43,6 +43,7 @@ _PAGE = 50
 _COLUMNS = ("id", "created", "type", "key", "where", "state", "attempts", "reason")
 _NOT_FOUND = (
     "sent messages are deleted by prune, or immediately without keep_sent or if sensitive; "
+    "handled tasks, webhooks and local messages are kept only with keep_handled; "
     "MODULE:CONSUMER adds a consumer's own database, and "
     "`postroom dead list --from GROUP` lists dead letters in a broker"
 )

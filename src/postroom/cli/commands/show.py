@@ -52,6 +52,7 @@ app = typer.Typer()
 
 _DELETED = (
     "sent messages are deleted by prune, or immediately without keep_sent or if sensitive; "
+    "handled tasks, webhooks and local messages are kept only with keep_handled; "
     "MODULE:CONSUMER adds a consumer's own database, and "
     "`postroom find --key KEY` finds ids"
 )

@@ -50,8 +50,8 @@ from postroom.settings import Settings, require_broker
 app = typer.Typer()
 
 _NO_CONSUMER = (
-    "note: no consumer of the {} was named, so no queue receives messages: "
-    "`postroom topology MODULE:CONSUMER --apply` creates its queue"
+    "note: no consumer of the {} was named, so no queue was checked or created: "
+    "run `postroom topology MODULE:CONSUMER --apply` in each service that has a consumer"
 )
 _INSPECTION_SECONDS = 5.0
 _ROUTE_INSPECTION_SECONDS = 20.0
