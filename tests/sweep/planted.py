@@ -249,7 +249,7 @@ BUGS = {
         "consumer/attempts/admission.py",
         "if not self.is_open():",
         "if False:",
-        "started in a pause",
+        "started after its expiry",
         seed=51,
     ),
     "batch-starts-in-a-pause": Bug(
@@ -393,7 +393,7 @@ BUGS = {
         "consumer/transactions/server_fence.py",
         "self.on_change()",
         "pass",
-        "never committed",
+        "reordered",
         seed=21,
     ),
     "transactions-pass-to-another-server": Bug(
