@@ -1,6 +1,7 @@
 """The databases of the sweep, each with the errors that its clients raise."""
 
 import asyncio
+import shutil
 import sqlite3
 import threading
 from contextlib import ExitStack, asynccontextmanager, closing, contextmanager, nullcontext
@@ -40,6 +41,7 @@ _TABLES = (
     "schedule",
     "worker",
     "cancel",
+    "debounce",
 )
 _EMPTY = [
     f"delete from postroom_{table}"  # noqa: S608
@@ -156,6 +158,12 @@ class Sqlite(_Real):
         self.new_store = partial(SqliteStore, path)
         self.begin = connections.sqlite3_transactions(path)
         self.begin_async = connections.aiosqlite_transactions(path)
+        self._worker_files = Path(f"{path}-postroom_workers")
+
+    def open(self, clock):
+        # A worker that was killed in an earlier history has left its counts there.
+        shutil.rmtree(self._worker_files, ignore_errors=True)
+        return super().open(clock)
 
 
 class Postgresql(_Real):
