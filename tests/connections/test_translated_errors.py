@@ -3,6 +3,7 @@
 import sqlite3
 from contextlib import suppress
 
+import asyncpg
 import psycopg
 import pymssql
 import pymysql
@@ -14,6 +15,7 @@ from postroom import Inbox, Message, SyncOutbox
 from postroom.connections import outages
 from postroom.connections.sqlstates import is_transient
 from postroom.errors import NoTransaction, StoreUnavailable
+from postroom.stores.connecting import as_connection_error
 from tests.connections.mysql import SERVERS, lose_deadlock, mysql_place
 
 
@@ -76,6 +78,13 @@ def test_every_check_looks_inside_wrappers(check, error):
     assert check(of_sqlalchemy)
     assert check(wrapped(error, TranslatedError()))
     assert check(wrapped(of_sqlalchemy, TranslatedError()))
+
+
+def test_a_start_waits_if_the_connection_closes_during_the_login():
+    with pytest.raises(ConnectionError) as caught, as_connection_error(unless=()):
+        raise asyncpg.InterfaceError("connection is closed")
+
+    assert is_transient(caught.value)
 
 
 def test_an_outage_that_postroom_has_found_is_not_blamed_on_the_data():

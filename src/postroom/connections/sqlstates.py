@@ -131,12 +131,14 @@ def is_transient(error: BaseException | None) -> bool:
     """
     if error is None:
         return False
-    error = client_error(error)
-    if (code := sqlstate(error)) is None:
+    cause = client_error(error)
+    if (code := sqlstate(cause)) is None:
         return (
-            mysql_errors.number(error) in mysql_errors.TRANSIENT
-            or mssql_errors.number(error) in mssql_errors.TRANSIENT
+            mysql_errors.number(cause) in mysql_errors.TRANSIENT
+            or mssql_errors.number(cause) in mssql_errors.TRANSIENT
+            # A store wraps a client's error about a closed socket in ConnectionError.
             or isinstance(error, OSError | EOFError)
+            or isinstance(cause, OSError | EOFError)
         )
     return code.startswith(("08", "53", "57P", "XX000"))  # a full pooler answers XX000
 
