@@ -68,6 +68,7 @@ def put(empty_shop, monkeypatch):
     def put_two(kind, database="sqlite:///shop.db", broker="sqlite:///broker.db"):
         monkeypatch.setenv("DATABASE_URL", database)
         monkeypatch.setenv("BROKER_URL", broker)
+        monkeypatch.delitem(sys.modules, "jobs", raising=False)  # that of another test
         (empty_shop.path / "jobs.py").write_text(APPLICATION)
         assert empty_shop.cli("--app=jobs:app", "init").code == 0
         assert empty_shop.cli("--app=jobs:app", "topology", "--apply").code == 0
