@@ -113,21 +113,18 @@ async def test_a_frozen_renewal_does_not_stop_other_relays(sandbox, role, unsent
 
 
 @pytest.mark.soak
-async def test_a_relay_that_freezes_while_it_extends_its_lease(sandbox, caplog):
+async def test_a_relay_that_freezes_while_it_extends_its_lease_holds_no_lock(sandbox):
     async with freezer(sandbox.url) as proxy:
         frozen = await sandbox.store(url=proxy.url, impatient=True)
         await lease(frozen, "frozen relay")
         proxy.freeze_at(b"or number = 0")
         with pytest.raises(StoreUnavailable):
             await lease(frozen, "frozen relay")
-        pid = await waiting_session(sandbox)
+        await waiting_session(sandbox)
         store = await sandbox.store(impatient=True)
-        (blocked,) = await store.diagnose()
 
-        await take_over(sandbox, store)
-
-    assert f"session {pid} " in blocked.problem
-    assert f"ended session {pid} " in logged(caplog)[0]
+        assert not await store.diagnose()
+        assert len(await take_over(sandbox, store)) == LANES
 
 
 async def test_a_frozen_renewal_behind_a_pooler(sandbox, caplog):
@@ -170,7 +167,7 @@ async def test_an_unread_result_does_not_block_a_migration(sandbox, caplog):
         old = await sandbox.store(url=proxy.url, impatient=True)
         lanes = await lease(old, "old")
         await until(lambda: old._reader.ready)
-        proxy.freeze_at(b"postroom_read")
+        proxy.freeze_at(b"\0postroom_read\0")  # in Bind, which follows the statement's Parse
         with pytest.raises(StoreUnavailable):
             await sandbox.look(old, lanes)
         pid = await waiting_session(sandbox, "ClientWrite")
