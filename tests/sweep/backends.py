@@ -151,6 +151,8 @@ def _sqlite_error(code):
 
 
 class Sqlite(_Real):
+    restart_seqs = ("delete from sqlite_sequence",)
+
     def connect(self):
         codes = zip(KINDS, ("IOERR", "INTERRUPT", "BUSY", "AUTH"), strict=True)
         self.errors = {kind: partial(_sqlite_error, code) for kind, code in codes}
