@@ -105,6 +105,7 @@ class FaultyBroker(MemoryBroker):
         async with AsyncExitStack() as active, super().subscribe(topics, **options) as subscription:
             subscription.process = process.get()
             subscription.is_faulted = False
+            subscription.arriving = None
             try:
                 yield self._iterator(subscription, self._deliveries(subscription, active))
             finally:
@@ -123,6 +124,7 @@ class FaultyBroker(MemoryBroker):
 
         async for delivery in subscription:
             self._on_receipt(subscription.group.name, delivery.message)
+            subscription.arriving = delivery
             # A failure here loses a delivery that the broker has sent.
             await call(
                 "broker.receive",
@@ -131,6 +133,7 @@ class FaultyBroker(MemoryBroker):
                 subject=delivery.message.id,
                 lasting_effect=False,
             )
+            subscription.arriving = None
             group = subscription.group.name
             faulty = _Delivery(delivery, call, partial(self._on_ack, group))
             self._count(faulty, subscription._in_flight.get(delivery))
@@ -203,8 +206,9 @@ class SimulatedBroker(FaultyBroker):
             count = self._returns[pending]
             tenant, put = self._put_of(pending.message)
             now = self._clock.elapsed()
-            # A process cannot know of a message that a peer has returned a moment ago.
-            is_in_transit = now - self._returned_at.get(pending, -1) < 0.01
+            # A process cannot know of a message that has not arrived yet.
+            is_just_returned = now - self._returned_at.get(pending, -1) < 0.01
+            is_in_transit = is_just_returned or delivery is subscription.arriving
             self._returned_at[pending] = now
             if is_running and not (subscription.is_faulted or is_in_transit):
                 tenant.journal.returns.append(Return(consumer, put.label, count, now))

@@ -268,6 +268,20 @@ def a_call_may_start_until_a_renewal_reports_that_a_failover_has_taken_its_lane(
     assert not journal.effects, journal.effects  # the failover has lost their puts
 
 
+@case
+def workers_that_pause_together_each_return_a_message_that_has_not_arrived():
+    """Reduced from seed 182215589 on SQLite. The slow store lets them pause one after the other."""
+    steps = [
+        Step(0, "slow", {"connection": "store", "seconds": 6}),
+        Step(0, "stall", {"name": "broker.receive", "when": "before", "delay": 4, "seconds": 6}),
+        put(1),
+        pause(2, seconds=6),
+    ]
+    journal = play([consumer(mode="direct")], steps, route="broker", processes=2, delivery_limit=3)
+    assert len(journal.receipts) == 3, journal.receipts
+    assert [label for _, label in journal.effects] == ["m1"], journal.effects
+
+
 def main():
     names = [name for name in sys.argv[1:] if name != "--trace"]
     chosen = [function for function in CASES if not names or function.__name__ in names]
