@@ -227,12 +227,24 @@ class Workload:
             return self._repaired or self._poison_was_stale
 
         sent = Query(ids=[FAILS_ONCE], route=_ORDERS.name, states=[State.SENT])
-        for action in (lambda: desk.replay(sent), prune, replay_poison, prune):
+        actions = [lambda: desk.replay(sent), prune, replay_poison, prune]
+        if self._setup.mode == "broker":
+            actions.append(self._replay_duplicate)
+        for action in actions:
             while not self._stop.is_set():
                 await asyncio.sleep(0.4)
                 with suppress(StoreError, BrokerError):
                     if await action():
                         break
+
+    async def _replay_duplicate(self):
+        """A duplicate whose last attempt began before the repair is a dead letter too."""
+        queues = await self._broker.queues()
+        if any(queue.ready or queue.out or queue.delayed for queue in queues):
+            return False
+        if await self._broker.dead_letters():
+            await self._broker.replay_dead(NAME)
+        return True
 
     # The checks
 
