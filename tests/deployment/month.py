@@ -117,7 +117,7 @@ class Month:
     def calm(self, seconds):
         """Let time pass, in which no alert may even be pending, and nothing may warn."""
         self.sleep(seconds)
-        if alerts := self._alerts_of_period('{alertstate=~"pending|firing"}'):
+        if alerts := self._alerts_except_slow_scrapes():
             self.faults.append(f"alerts in a calm period: {sorted(alerts)}")
         self._forbid_warnings(self._end_period("calm"))
 
@@ -196,6 +196,19 @@ class Month:
     def _alerts_of_period(self, labels):
         seconds = int(time.monotonic() - self._period_start)
         return _names(self.prometheus.query(f"max_over_time(ALERTS{labels}[{seconds}s])"))
+
+    def _alerts_except_slow_scrapes(self):
+        """Leave out a pending `ProcessDown` of a target whose scrape has timed out.
+
+        The shortened interval is also the timeout, and busy cores can exceed it.
+        """
+        seconds = int(time.monotonic() - self._period_start)
+        pending = 'ALERTS{alertname="PostroomProcessDown", alertstate="pending"}'
+        slowest = f"max_over_time(scrape_duration_seconds[{seconds + 2 * SCRAPE_INTERVAL}s])"
+        timed_out = f"{slowest} >= {SCRAPE_INTERVAL}"
+        excused = f"max_over_time({pending}[{seconds}s]) and on (job, instance) {timed_out}"
+        query = f"max_over_time(ALERTS[{seconds}s]) unless ({excused})"
+        return _names(self.prometheus.query(query))
 
     def _slowest_scrape(self):
         seconds = int(time.monotonic() - self._period_start)
