@@ -11,10 +11,12 @@ from hypothesis import strategies as st
 
 from postroom.broker import Delivery
 from postroom.brokers.memory import MemoryBroker
+from postroom.brokers.memory.group import Group, State
 from postroom.consumer.receiving.identity import IdentifiedDelivery
 from postroom.consumer.receiving.ordering import KeyScheduler
 from postroom.consumer.result import BatchOutcome, Result, Split
 from postroom.message import Message
+from tests.consumer.conftest import OrderPlaced
 
 KEYS = [None, "", "a", "b"]
 
@@ -222,3 +224,30 @@ async def test_simultaneous_starts_are_spread_over_eight_iterations_in_arrival_o
 
     assert started == ids
     assert counts == set(range(0, 25, 3))
+
+
+class PrefetchingGroup(Group):
+    """Delivers all messages of a key at once, and holds back only those that are released."""
+
+    def add(self, pending):
+        super().add(pending)
+        if pending.state is State.BEHIND:
+            self._make_ready(pending)
+
+    def requeue(self, pending):
+        pending.state = State.BEHIND
+
+
+async def test_a_prefetched_message_waits_while_the_broker_retries_its_predecessor(simple):
+    def fail_first_attempt(order, context):
+        if (order.number, context.attempt) == (1, 1):
+            raise ValueError("once")
+
+    simple.invoke = fail_first_attempt
+    simple.broker._groups["billing"] = group = PrefetchingGroup("billing")
+    group.topics.add("shop.order-placed")
+    await simple.publish(OrderPlaced("ann", 1), OrderPlaced("ann", 2))
+
+    await simple.consume(simple.consumer(mode="broker"), until=simple.done(2))
+
+    assert simple.effects() == [("ann", 1), ("ann", 2)]
