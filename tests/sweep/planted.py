@@ -61,7 +61,7 @@ BUGS = {
         "in_turn=is_head",
         "in_turn=True",
         "reordered",
-        seed=70,
+        seed=25,
     ),
     "handler-without-inbox-passes-a-stored-message": Bug(
         "consumer/attempts/deduplication.py",
@@ -144,8 +144,7 @@ BUGS = {
         "consumer/attempts/calls.py",
         "not await self._groups.count_marked(self._options.name, ids)",
         "True",
-        "called after its commit",
-        seed=120,
+        covered_by="tests/consumer/test_calls.py",
     ),
     "failed-commit-repeats-the-call": Bug(
         "consumer/attempts/calls.py",
@@ -194,13 +193,13 @@ BUGS = {
         "if not self._running.are_recorded:",
         "if True:",
         "waited for a long call",
-        seed=15,
+        seed=6,
     ),
     "running-row-is-retried": Bug(
         "stores/memory/store.py",
         "row.state is State.WAITING and running_in(row)",
         "False",
-        "overlap",
+        covered_by="tests/stores/test_conformance.py",
     ),
     "cancellation-is-ignored": Bug(
         "consumer/attempts/cancellations.py",
@@ -328,7 +327,7 @@ BUGS = {
         "is_recovered=is_repeated",
         "is_recovered=False",
         "stuck",
-        seed=20,
+        seed=26,
     ),
     "no-suspects-after-a-takeover": Bug(
         "consumer/stored/lanes.py", "seq <= takeover.last_seq", "False", "stuck", seed=24
@@ -450,8 +449,7 @@ BUGS = {
         "consumer/stored/read_ahead.py",
         "self.finished.items() if stops_key(outcome)",
         "self.finished.items() if False",
-        "reordered",
-        seed=23,
+        covered_by="tests/consumer/test_read_ahead.py",
     ),
     "stored-key-runs-twice-at-once": Bug(
         "consumer/stored/read_ahead.py", "if key not in self.running:", "if True:", "stuck", seed=6
@@ -499,7 +497,7 @@ BUGS = {
         "count <= 1 if limit is None else count * 2 < limit",
         "True",
         "delivery spent on waiting",
-        seed=14,
+        seed=37,
     ),
     "ignored-message-is-not-counted": Bug(
         "consumer/attempts/attempt.py",
@@ -561,8 +559,7 @@ BUGS = {
         "consumer/receiving/delivery.py",
         "return result not in (Result.FAILED, Result.RETURNED)",
         "return True",
-        "reordered",
-        seed=25,
+        covered_by="tests/consumer/test_ordering.py",
     ),
     "new-subscription-ignores-running-handlers": Bug(
         "consumer/receiving/ordering.py",
@@ -626,7 +623,7 @@ BUGS = {
         "case NotAttempted():\n                    pass",
         "case NotAttempted():\n                    settled.append(sent(entry))",
         "lost",
-        seed=7,
+        seed=170,
     ),
     "refused-message-does-not-park": Bug(
         "relay/results.py",
@@ -677,14 +674,14 @@ BUGS = {
         "self._valid_until = sent_at +",
         "self._valid_until = self._clock.elapsed() +",
         "call outlasted its lease",
-        seed=6,
+        seed=44,
     ),
     "lane-is-used-after-a-failed-renewal": Bug(
         "relay/leases.py",
         "self._unconfirmed |= set(self._lanes.values()).difference(busy)",
         "pass",
         "published without a lease",
-        seed=40,
+        seed=14,
     ),
     "sensitive-row-is-kept": Bug(
         "relay/route_worker.py", "if keep and any(", "if False and any(", "secret shown", seed=5
@@ -759,7 +756,7 @@ BUGS = {
         "if outcome is Result.DONE and has_run and not row.is_forgotten:",
         "if True:",
         "edit not seen",
-        seed=6,
+        seed=41,
     ),
     "claim-survives-a-rollback": Bug(
         "stores/memory/changes.py",
