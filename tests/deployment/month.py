@@ -239,8 +239,10 @@ class Month:
         """Require that this period's restart alerts were too short for the shipped rules."""
         names = "|".join(f"Postroom{name}" for name in RESTART_ALERTS)
         seconds = int(time.monotonic() - self._period_start)
-        active = f'count_over_time(ALERTS{{alertname=~"{names}"}}[{seconds}s]) * {SCRAPE_INTERVAL}'
-        too_long = f"sum without (alertstate) ({active}) > {_RESTART_SECONDS}"
+        # A rule's `for` counts from this time, which starts again after each interruption.
+        active_since = f'ALERTS_FOR_STATE{{alertname=~"{names}"}}'
+        longest = f"max_over_time((time() - {active_since})[{seconds}s:{SCRAPE_INTERVAL}s])"
+        too_long = f"{longest} > {_RESTART_SECONDS}"
         if alerts := _names(self.prometheus.query(too_long)):
             self.faults.append(f"active for over {_RESTART_SECONDS} s: {sorted(alerts)}")
 
