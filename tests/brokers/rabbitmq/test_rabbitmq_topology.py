@@ -9,9 +9,16 @@ import pytest
 from pamqp import commands
 
 from postroom.brokers.rabbitmq import RabbitmqBroker
+from postroom.brokers.rabbitmq.channel import Channel
 from postroom.brokers.rabbitmq.client import apply
 from postroom.brokers.rabbitmq.topology import Names, QueueType, declarations
-from postroom.errors import BrokerError, RefusedForNow, SettingsError, TopologyMissing
+from postroom.errors import (
+    BrokerError,
+    BrokerUnavailable,
+    RefusedForNow,
+    SettingsError,
+    TopologyMissing,
+)
 from tests.brokers.rabbitmq.fixtures import (
     TOPIC,
     Client,
@@ -54,6 +61,45 @@ async def test_what_is_sent_while_groups_are_bound_comes_to_all_or_none(
     assert {queue: await count(rabbit.url, queue) for queue in queues} == dict.fromkeys(
         queues, taken
     )
+
+
+def answer_not_found(monkeypatch, queues):
+    """Make RabbitMQ answer 404 to one declaration of a new queue for each entry of `queues`."""
+    begin = Channel.begin
+
+    def begin_passively(channel, method):
+        is_declaration = isinstance(method, commands.Queue.Declare) and not method.passive
+        if is_declaration and method.queue in queues and channel not in closing:
+            queues.remove(method.queue)
+            closing.append(channel)
+            method = commands.Queue.Declare(queue=method.queue, passive=True)
+        return begin(channel, method)
+
+    closing = []
+    monkeypatch.setattr(Channel, "begin", begin_passively)
+
+
+async def test_a_queue_that_another_process_is_creating_is_declared_again(
+    client, exchange, monkeypatch
+):
+    admin = client()
+    await admin.open()
+    contested = [f"{exchange}.billing", f"{exchange}.billing.dead"]
+    answer_not_found(monkeypatch, contested)
+
+    await admin.apply_topology({"billing": [TOPIC]})
+
+    assert contested == []
+    assert await admin.check_subscription("billing", [TOPIC], repair=False) == []
+
+
+async def test_a_queue_that_stays_inaccessible_is_reported(client, exchange, monkeypatch):
+    admin = client()
+    await admin.open()
+    answer_not_found(monkeypatch, [f"{exchange}.billing"] * 2)
+
+    with pytest.raises(BrokerUnavailable, match="billing' cannot be created: 404"):
+        await admin.apply_topology({"billing": [TOPIC]})
 
 
 def before_the_gate(monkeypatch, step):

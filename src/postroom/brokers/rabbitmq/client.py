@@ -250,15 +250,21 @@ async def apply(connection: Connection, wanted: Sequence[Declaration]) -> None:
                 raise foreign_missing(part.kind, part.name)
         elif not (declaration.if_missing and await exists(connection, part.kind, part.name)):
             pending.append(declaration)
-    while not await _declare(connection, pending):
+    retried: set[str] = set()
+    while not await _declare(connection, pending, retried):
         pass
 
 
-async def _declare(connection: Connection, wanted: list[Declaration]) -> bool:
+async def _declare(connection: Connection, wanted: list[Declaration], retried: set[str]) -> bool:
     """Send the declarations, and return False if they must be repeated.
 
-    That happens if another process deleted the gate, or if a queue from RabbitMQ 3 lacks the
-    delivery limit. In the second case, its declaration in `wanted` is replaced by one without it.
+    That happens in three cases:
+
+    - Another process deleted the gate.
+    - A queue's node is reported as down, which RabbitMQ also does if another process creates the
+      queue at that moment. Each queue gets one retry, which `retried` records.
+    - A queue from RabbitMQ 3 lacks the delivery limit. Its declaration in `wanted` is replaced by
+      one without it.
     """
     temporary = [each.method for each in wanted if each.temporary]
     channel = await connection.channel()
@@ -269,6 +275,13 @@ async def _declare(connection: Connection, wanted: list[Declaration]) -> bool:
                 await call
             except ChannelLost as lost:
                 if each.temporary and lost.closed.code == MISSING:
+                    return False
+                if (
+                    lost.closed.code == MISSING
+                    and isinstance(each.method, commands.Queue.Declare)
+                    and each.part.name not in retried
+                ):
+                    retried.add(each.part.name)
                     return False
                 if (
                     lost.closed.code == DIFFERENT
