@@ -92,7 +92,8 @@ async def _leave_a_backlog(harness: Harness) -> Process:
     relay = harness.start("relay")
     harness.start_consumers()
     service = harness.start("orders", per_second=30)
-    await harness.wait_for_effects(100)
+    # An order has two effects, and low-water marks only advance after 64 rows.
+    await harness.wait_for_effects(250)
     await harness.stop(service)
     await harness.drain()
     await harness.stop(relay)  # it stores its low-water marks
