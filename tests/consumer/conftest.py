@@ -159,19 +159,21 @@ class Billing:
 
     def _transactions(self) -> tuple[Callable[[], Any], bool]:
         url = f"sqlite:///{self.path}"
+        timeout = {"timeout": self.patience}
         match self.kind:
             case "sqlite3":
                 return sqlite3_transactions(self.path, timeout=self.patience), False
             case "aiosqlite":
                 return aiosqlite_transactions(self.path, timeout=self.patience), True
             case "connection" | "session":
-                engine = begin_immediately(sa.create_engine(url))
+                engine = begin_immediately(sa.create_engine(url, connect_args=timeout))
                 self.closing = engine.dispose
                 return (
                     engine.begin if self.kind == "connection" else sessionmaker(engine).begin
                 ), False
             case _:
-                awaited = begin_immediately(create_async_engine(f"sqlite+aiosqlite:///{self.path}"))
+                async_url = f"sqlite+aiosqlite:///{self.path}"
+                awaited = begin_immediately(create_async_engine(async_url, connect_args=timeout))
                 self.closing = awaited.dispose
                 return (
                     awaited.begin

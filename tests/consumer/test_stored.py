@@ -27,6 +27,7 @@ from tests.support.waiting import until
 @pytest.mark.soak_except("async session", "sqlite3")
 async def test_a_failed_message_is_stored_and_tried_again_in_order(billing: Billing) -> None:
     """Its key waits behind it in the inbox, the others go on, and the broker has nothing left."""
+    billing.patience = 60  # a lock timeout on a busy machine would leave a failure uncounted
     billing.invoke = failing(2)
     await billing.publish(*(OrderPlaced(name, n) for n in range(10) for name in ("ann", "bob")))
 
@@ -37,9 +38,7 @@ async def test_a_failed_message_is_stored_and_tried_again_in_order(billing: Bill
 
     assert numbers(billing.effects(), "ann") == list(range(10))
     assert numbers(billing.effects(), "bob") == list(range(10))
-    # If SQLite's lock times out while a failure is stored, the consumer pauses and counts nothing.
-    pauses = billing.count(events.ConsumerPaused)
-    assert 2 - pauses <= billing.count(events.HandlerFailed) <= 2
+    assert billing.count(events.HandlerFailed) == 2
     assert not await billing.broker.dead_letters()
     assert sum(queue.ready + queue.out for queue in await billing.broker.queues()) == 0
     assert await rows(billing) == []
