@@ -6,6 +6,7 @@ outage, the order rate, and Postroom's leases, timeouts and backoffs are not.
 
 import re
 import time
+from collections import Counter
 from contextlib import contextmanager
 from dataclasses import dataclass, field
 
@@ -52,7 +53,12 @@ _TABLES = """
     select relname, pg_total_relation_size(relid) from pg_stat_user_tables
     where relname like 'postroom%'
 """
-_CONNECTIONS = "select count(*) from pg_stat_activity where usename = current_database()"
+ENGINE_VARIABLES = {"PGAPPNAME": "engine"}
+"""Names the connections of the example's engines: psycopg reads this, and asyncpg does not."""
+_CONNECTIONS = """
+    select client_port, application_name = 'engine' from pg_stat_activity
+    where usename = current_database()
+"""
 
 
 def shortened(rules_text):
@@ -149,6 +155,17 @@ class Month:
 
     def caught_up(self):
         return self.customers.total - self.payments.total("/charges") < ORDERS_PER_SECOND
+
+    def connections(self, process):
+        """Return how many database connections a process has, as (Postroom's, its engine's)."""
+        sockets = psutil.Process(process.popen.pid).net_connections("tcp")
+        addresses = {(socket.laddr.port, socket.raddr.port) for socket in sockets if socket.raddr}
+        counts = Counter()
+        for database, server in self.deployment.databases.items():
+            with self.deployment.connect(database) as connection:
+                for client_port, is_engine in connection.execute(_CONNECTIONS):
+                    counts[is_engine] += (client_port, server.port) in addresses
+        return counts[False], counts[True]
 
     def sleep(self, seconds):
         end = time.monotonic() + seconds
@@ -267,7 +284,7 @@ class Month:
         sizes = Sizes()
         for database in compose.DATABASES:
             with self.deployment.connect(database) as connection:
-                sizes.connections += connection.execute(_CONNECTIONS).fetchone()[0]
+                sizes.connections += connection.execute(_CONNECTIONS).rowcount
                 for table, size in connection.execute(_TABLES).fetchall():
                     (rows,) = connection.execute(f"select count(*) from {table}").fetchone()  # noqa: S608
                     sizes.rows[table] = sizes.rows.get(table, 0) + rows

@@ -18,6 +18,7 @@ from tests.deployment.deployment import Deployment
 from tests.deployment.ledger import NET_CENTS, Customers, PaymentService
 from tests.deployment.month import (
     ABOUT_EXISTING_QUEUE,
+    ENGINE_VARIABLES,
     INBOX_RETENTION,
     ORDERS_PER_SECOND,
     PRUNE_INTERVAL,
@@ -40,6 +41,16 @@ CALM = 10
 PAYMENTS_OUTAGE = 180
 CONSEQUENCES = ("ConsumerPaused", "LatencyFastBurn", "LatencySlowBurn", *RESTART_ALERTS)
 """Further alerts that may fire while a server is down."""
+
+IDLE_CONNECTIONS = {
+    "shop": (0, 5),
+    "shop-relay": (2, 0),
+    "billing-worker": (2, 1),
+    "shop-monitor": (1, 0),
+    "billing-monitor": (1, 0),
+    "console": (2, 0),
+}
+"""For each service: Postroom's own connections, and the most that stay in the engine's pool."""
 
 REPORTED_CUSTOMERS = ["customer-1", "customer-2"]
 SHOP_ADDITION = f"""
@@ -112,7 +123,7 @@ def deployment(request, tmp_path):
     replicas = dict.fromkeys(compose.PROCESSES, 2) | {"payments": 0}
     broker = new_broker(request.param)
     with Deployment(logs, source=source, broker=broker, replicas=replicas) as deployment:
-        deployment.overrides |= RETENTION_VARIABLES
+        deployment.overrides |= RETENTION_VARIABLES | ENGINE_VARIABLES
         if request.param == "kafka":
             deployment.overrides["BROKER_URL"] = broker.url
         else:
@@ -163,6 +174,7 @@ def test_an_ordinary_month(month, deployment, tmp_path):
     check_ledger(month)
     check_commands(deployment)
     check_sizes(month)
+    check_connections(month)
     assert month.faults == []
     deployment.stop(deployment.processes)
 
@@ -240,7 +252,7 @@ def check_commands(deployment):
 
 
 def check_sizes(month):
-    """Compare the end with the calm after the longest outage, when pools and files were largest."""
+    """Compare the end with the calm after the longest outage, when the files were largest."""
     calm = [period.sizes for period in month.periods if period.name == "calm"]
     after_outage, last = calm[3], calm[-1]
 
@@ -253,7 +265,22 @@ def check_sizes(month):
     # An inbox's retention stands still in an outage, so it may still have that backlog's ids.
     assert last.rows["postroom_inbox"] < 1.5 * inbox_rows
     assert last.table_bytes < 1.1 * calm[-4].table_bytes
-    assert last.connections < 1.1 * after_outage.connections
     assert last.descriptors < 1.1 * after_outage.descriptors
     for process, memory in last.memory.items():
         assert memory < 1.1 * after_outage.memory[process], process
+
+
+def check_connections(month):
+    """Require that each process returns to its idle connections, which a single leak prevents.
+
+    Totals under load cannot show that: an engine's pool keeps what its busiest moment opened.
+    """
+    for process in month.deployment.processes:
+        idle, most_pooled = IDLE_CONNECTIONS[process.service]
+
+        def is_idle(process=process, idle=idle, most_pooled=most_pooled):
+            own, pooled = month.connections(process)
+            return own == idle and pooled <= most_pooled
+
+        # A scrape or a prune may open a spare connection, which closes after 3 seconds.
+        month.until(is_idle, f"{process.log.stem} has only its idle connections", timeout=60)
