@@ -1,9 +1,10 @@
 """One instance of an application: it migrates, then writes, relays and consumes until stdin ends.
 
-    python instance.py NAME STORE BROKER [future | unmigrated] [tasks [debounce]]
+    python instance.py NAME STORE BROKER [future | unmigrated] [topology] [tasks [debounce]]
 
 It uses only the API of release 0.1.0, unless `future` adds the migrations of a later release.
 With `unmigrated`, it runs on the schema that it finds.
+With `topology`, it first creates the broker's topology.
 With `tasks`, it also defers and runs those of `task_traffic.py`, which need release 0.4.0.
 With `debounce`, these include a debounced task, which needs release 0.5.0.
 """
@@ -109,6 +110,8 @@ async def main(name, store, broker, *variants):
     async with postroom:
         if "unmigrated" not in variants:
             await postroom.store.migrate()
+        if "topology" in variants:
+            await postroom.broker.apply_topology({"shipping": ["placed"]})
         async with AsyncExitStack() as running:
             for consumer in consumers:
                 await running.enter_async_context(postroom.running_consumer(consumer))

@@ -110,9 +110,9 @@ def check_tasks(deployment, placed):
     assert [second for _, second in effects("tick", "n")] == list(seconds)
 
 
-async def migrate_and_roll_out(deployment, old_source):
+async def migrate_and_roll_out(deployment, old_source, *variants):
     with closing(deployment):
-        await deployment.start("old", old_source)
+        await deployment.start("old", old_source, *variants)
 
         async with deployment.newer() as (postroom, names):
             assert (await postroom.store.migrate())[-3:] == names
@@ -148,7 +148,8 @@ async def test_both_releases_share_the_partitions_of_a_group(server, release, ol
         store = f"sqlite:///{tmp_path}/shop.db"
         deployment = Deployment(store, tmp_path, site.declaring_url(), release=release)
         try:
-            await migrate_and_roll_out(deployment, old_source)
+            # An older release can fail if its relay and its consumer create the topology at once.
+            await migrate_and_roll_out(deployment, old_source, "topology")
         finally:
             await site.remove()
 
