@@ -254,7 +254,7 @@ def check_commands(deployment):
 def check_sizes(month):
     """Compare the end with the calm after the longest outage, when the files were largest."""
     calm = [period.sizes for period in month.periods if period.name == "calm"]
-    after_outage, last = calm[3], calm[-1]
+    after_outage, after_broker_restart, last = calm[3], calm[4], calm[-1]
 
     # A task's call has an inbox id, but its row in the outbox table is deleted when it is done.
     messages_per_second = ORDERS_PER_SECOND + len(REPORTED_CUSTOMERS)
@@ -265,22 +265,21 @@ def check_sizes(month):
     # An inbox's retention stands still in an outage, so it may still have that backlog's ids.
     assert last.rows["postroom_inbox"] < 1.5 * inbox_rows
     assert last.table_bytes < 1.1 * calm[-4].table_bytes
+    # A busy engine keeps the connections of its largest backlog, which can be the broker's.
+    assert last.connections < 1.1 * max(after_outage.connections, after_broker_restart.connections)
     assert last.descriptors < 1.1 * after_outage.descriptors
     for process, memory in last.memory.items():
         assert memory < 1.1 * after_outage.memory[process], process
 
 
 def check_connections(month):
-    """Require that each process returns to its idle connections, which a single leak prevents.
-
-    Totals under load cannot show that: an engine's pool keeps what its busiest moment opened.
-    """
+    """Require each process to return to its idle count, so that one leaked connection fails."""
     for process in month.deployment.processes:
-        idle, most_pooled = IDLE_CONNECTIONS[process.service]
+        expected_own, max_pooled = IDLE_CONNECTIONS[process.service]
 
-        def is_idle(process=process, idle=idle, most_pooled=most_pooled):
+        def is_idle(process=process, expected_own=expected_own, max_pooled=max_pooled):
             own, pooled = month.connections(process)
-            return own == idle and pooled <= most_pooled
+            return own == expected_own and pooled <= max_pooled
 
         # A scrape or a prune may open a spare connection, which closes after 3 seconds.
         month.until(is_idle, f"{process.log.stem} has only its idle connections", timeout=60)
