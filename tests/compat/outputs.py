@@ -6,6 +6,7 @@ import io
 import json
 import logging
 import os
+import sqlite3
 import subprocess
 import sys
 from contextlib import chdir, closing, contextmanager, redirect_stdout
@@ -42,7 +43,7 @@ from postroom.observe.logs import LogObserver, handler
 from postroom.stores.sqlite import SqliteStore
 from postroom.testing.clock import ManualClock
 from postroom.testing.delivering import deliver
-from tests.compat import data, durable_cancellations, running
+from tests.compat import data, databases, durable_cancellations, gaps, running, skips
 from tests.compat.payload_codecs import Declared
 from tests.support.waiting import until
 
@@ -121,6 +122,12 @@ show 1041
 show broken
 dead show broken --from billing
 cancel 1041 --from billing"""
+# Run in this order, on a database with gaps and skipped deliveries.
+LOSS_COMMANDS = """\
+status
+doctor
+reconcile --from billing --clear-gaps --yes
+audit"""
 MANY_OUTBOXES_COMMANDS = (
     "pause --route default",
     "resume --route default",
@@ -354,6 +361,28 @@ def source_commands(folder):
             return {line: run(f"--app compat_shop:app {line}") for line in lines}
 
 
+async def _fill_with_losses():
+    async with databases.migrated(databases.SQLITE, now=datetime.now(UTC)) as database:
+        await gaps.fill(database)
+        await skips.fill(database)
+        with closing(sqlite3.connect("postroom.db")) as copy:
+            copy.executescript(database.dump())
+
+
+def loss_commands(folder):
+    with (
+        chdir(folder),
+        patch.dict(os.environ, environment(), clear=True),
+        closing(sqlite3_transactions("postroom.db")) as begin,
+    ):
+        asyncio.run(_fill_with_losses())
+        shop = Postroom(Settings.load(), observers=[])
+        shop.add_consumer(data.consumer("billing", shop.store, begin, []))
+        with importable(app=shop):
+            lines = LOSS_COMMANDS.splitlines()
+            return {line: run(f"--app compat_shop:app {line}") for line in lines}
+
+
 SHOP = """
 from postroom import Consumer, Postroom
 from postroom.connections import sqlite3_transactions
@@ -444,6 +473,7 @@ SOURCES = {
         task_commands,
         worker_commands,
         source_commands,
+        loss_commands,
         process_commands,
         logs,
         health,

@@ -23,6 +23,7 @@ from tests.compat import (
     api,
     archive,
     broker_fields,
+    broker_gaps,
     cancellations,
     celery_tasks,
     claims,
@@ -36,6 +37,7 @@ from tests.compat import (
     durable_cancellations,
     erasure,
     flask_app,
+    gaps,
     http_routes,
     identities,
     metrics,
@@ -48,6 +50,7 @@ from tests.compat import (
     running,
     sensitive,
     server_records,
+    skips,
     task_calls,
     task_pauses,
     ticks,
@@ -220,6 +223,14 @@ async def neighbours(_tree):
     }
 
 
+async def losses(_tree):
+    """Audit records and heartbeats have no new column, so one kind of store is enough."""
+    files = await _fill_each("gaps", gaps.fill, [SQLITE])
+    files |= await _fill_each("skips", skips.fill, [SQLITE])
+    kept = {kind: await broker_gaps.record(kind, server(kind)) for kind in broker_gaps.SITES}
+    return files | {"broker-gaps.json": kept}
+
+
 PARTS = {
     part.__name__: part
     for part in (
@@ -238,6 +249,7 @@ PARTS = {
         embedded,
         brokers,
         neighbours,
+        losses,
     )
 }
 

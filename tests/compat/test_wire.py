@@ -6,12 +6,13 @@ from datetime import timedelta
 
 import pytest
 
-from tests.compat import data, partitions, wire, wire_fields
+from tests.compat import broker_gaps, data, partitions, wire, wire_fields
 from tests.compat.recordings import (
     assert_compatible,
     differences,
     each_release_with_older_in_soak,
     load,
+    plain,
     releases_with,
 )
 from tests.support.servers import (
@@ -179,3 +180,19 @@ async def test_partitions_are_laid_out_and_filled_as_released(kind, server, reco
 
     current = await partitions.record(kind, server.url)
     assert_compatible(differences(stable_parts(recorded), stable_parts(current)))
+
+
+@each_recorded_broker("broker-gaps.json")
+async def test_what_a_release_kept_in_the_broker_shows_its_gap(kind, server, recorded):
+    async with wire.connected(broker_gaps.SITES[kind], server.url) as (site, broker):
+        released = broker_gaps.replaced(recorded, await broker_gaps.start(site, broker))
+
+        await site.lose_as_released(broker, released["kept"])
+
+        shown = await broker_gaps.shown_gaps(site, broker)
+    assert_compatible(differences(released["gaps"], plain(shown)))
+
+
+@each_recorded_broker("broker-gaps.json")
+async def test_gaps_are_kept_in_the_broker_as_released(kind, server, recorded):
+    assert_compatible(differences(recorded, await broker_gaps.record(kind, server.url)))
