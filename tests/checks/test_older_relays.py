@@ -51,7 +51,13 @@ async def test_an_older_relay_is_a_problem_once_a_row_has_fields():
 
 @pytest.mark.parametrize(
     ("name", "expected"),
-    [(OLD_NAME, ["problem"]), ("chosen", ["note"]), (f"{OLD_NAME}-v0.6", []), (None, [])],
+    [
+        (OLD_NAME, ["problem"]),
+        ("chosen", ["note"]),
+        (f"{OLD_NAME}-v0.6", []),
+        (f"{OLD_NAME}-v0.7", []),
+        (None, []),
+    ],
 )
 async def test_a_destination_needs_a_current_relay(name, expected):
     async with application(TO_EXCHANGE) as app:

@@ -10,7 +10,7 @@ _WITHOUT_RELEASE = re.compile(r"-[0-9a-f]{8}\Z")
 
 
 def unique_name(prefix: str) -> str:
-    """Return a name such as `mail-3fa9c210-v0.7`."""
+    """Return a name such as `mail-3fa9c210-v0.8`."""
     return f"{prefix}-{token_hex(4)}-v{_release()}"
 
 
