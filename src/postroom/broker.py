@@ -164,7 +164,7 @@ class Assigned(Protocol):
 class Counted(Protocol):
     """A delivery from a queue that may have a delivery limit (optional).
 
-    Waiting uses at most half of its deliveries, or one if the limit is unknown. If its
+    Waiting uses at most half of its deliveries, or the first two if the limit is unknown. If its
     subscription receives ahead of the iteration, give the iterator `is_counted = True`.
     """
 

@@ -16,6 +16,7 @@ from azure.servicebus import ServiceBusMessage
 
 from postroom import Codec, Consumer, RetryAfter, Source, events, message
 from postroom.connections import sqlite3_transactions
+from postroom.consumer.receiving.held import HeldDeliveries
 from postroom.drivers import open_broker
 from postroom.lab.servers import rabbitmq
 from postroom.message import Message
@@ -23,6 +24,7 @@ from postroom.retry import Backoff
 from postroom.store import inbox_route
 from postroom.stores.sqlite import SqliteStore
 from tests.brokers.kafka.fixtures import make_topic, put
+from tests.brokers.rabbitmq import fixtures as amqp_fixtures
 from tests.brokers.redis.fixtures import ask
 from tests.brokers.sqs.conftest import quick_retries, sqs
 from tests.support import nats
@@ -518,10 +520,109 @@ class TestEmbedded(Conformance):
         return on_embedded
 
 
+def with_management(rabbit):
+    return f"{rabbit.url}?{rabbit.server.partition('?')[2]}"
+
+
+@contextmanager
+def own_queue(url):
+    """Yield Postroom's own queue, and its name."""
+    exchange = f"shop-{uuid4().hex[:8]}"
+    open_ = opener(url, exchange=exchange)
+
+    async def send(orders):
+        broker = await open_()
+        await broker.apply_topology({"billing": ["order"]})
+        sent = [Message(type="order", topic="order", payload=body) for body in bodies(orders)]
+        assert not any(await broker.publish(sent, timeout=timedelta(seconds=10)))
+        await broker.close()
+
+    yield Queue(open_, Source(), send), f"{exchange}.billing"
+
+
+@pytest.fixture
+def endless_patience(monkeypatch):
+    """Let a worker unsubscribe only at once, or after an hour."""
+    create = HeldDeliveries.__init__
+
+    def create_patient(held, *parts):
+        create(held, *parts)
+        held._patience = 3600
+
+    monkeypatch.setattr(HeldDeliveries, "__init__", create_patient)
+
+
+async def pause_while_waiting(worker, times, after_pause):
+    """Pause a worker whose service is down, so that it holds all messages each time."""
+    route = inbox_route("billing")
+    worker.down.add("service")
+    async with worker.running(mode="broker", lease=0.75):
+        for number in range(times):
+            pauses = worker.count(events.ConsumerPaused)
+            await until(lambda pauses=pauses: worker.count(events.ConsumerPaused) > pauses + 1)
+            await worker.store.pause(route, actor="test", reason="")
+            await until(lambda number=number: worker.count(events.OperatorPaused) > number)
+            await after_pause()
+            await worker.store.resume(route, actor="test", reason="")
+        worker.down.clear()
+        await require_all_handled(worker)
+
+
+def all_ready(rabbit, name):
+    async def is_ready():
+        return await amqp_fixtures.count(rabbit.url, name) == len(ORDERS)
+
+    return lambda: until(is_ready)
+
+
+@pytest.mark.usefixtures("endless_patience")
+class TestOperatorPause:
+    @pytest.mark.parametrize(
+        ("has_management", "pauses"), [(False, 2), pytest.param(True, 23, marks=pytest.mark.soak)]
+    )
+    async def test_an_own_queue_gets_its_messages_back_at_once(
+        self, rabbit, new_worker, has_management, pauses
+    ):
+        with own_queue(with_management(rabbit) if has_management else rabbit.url) as (queue, name):
+            await queue.send(ORDERS)
+
+            await pause_while_waiting(new_worker(queue), pauses, all_ready(rabbit, name))
+
+    @pytest.mark.soak
+    @pytest.mark.parametrize("arguments", [{"x-queue-type": "classic"}, {"x-delivery-limit": 20}])
+    async def test_so_does_an_existing_queue_far_from_a_limit(self, rabbit, new_worker, arguments):
+        url = rabbit.url if "x-queue-type" in arguments else with_management(rabbit)
+        with quorum_queue(url, arguments) as queue:
+            await queue.send(ORDERS)
+
+            await pause_while_waiting(new_worker(queue), 3, all_ready(rabbit, queue.source.queue))
+
+    @pytest.mark.soak
+    async def test_an_own_queue_with_an_unseen_policy_loses_nothing(self, rabbit, new_worker):
+        with own_queue(rabbit.url) as (queue, name):
+            await queue.send(ORDERS)
+            amqp_fixtures.set_policy(rabbit, name, {"delivery-limit": 20})
+
+            await pause_while_waiting(new_worker(queue), 25, lambda: asyncio.sleep(0.2))
+
+
+@pytest.mark.soak
+async def test_a_standby_takes_over_after_a_deploy_under_an_unknown_limit(on_rabbitmq, new_worker):
+    stopped, failing = new_worker(on_rabbitmq, "service"), new_worker(on_rabbitmq, "service")
+    healthy = new_worker(on_rabbitmq)
+    await on_rabbitmq.send(ORDERS)
+    async with stopped.running(mode="broker"):
+        await until(lambda: stopped.count(events.ConsumerPaused))
+
+    async with failing.running(mode="broker", lease=1.5):
+        await until(lambda: failing.count(events.ConsumerPaused))
+        async with healthy.running(mode="broker", lease=1.5):
+            await require_all_handled(healthy)
+
+
 @pytest.mark.soak
 async def test_the_last_delivery_in_broker_mode_becomes_a_dead_letter(rabbit, new_worker):
-    url = f"{rabbit.url}?{rabbit.server.partition('?')[2]}"
-    with quorum_queue(url, {"x-delivery-limit": 1}) as queue:
+    with quorum_queue(with_management(rabbit), {"x-delivery-limit": 1}) as queue:
         await queue.send(ORDERS)
         for _ in range(2):
             worker = new_worker(queue, "service")

@@ -113,3 +113,48 @@ async def test_successes_of_other_keys_do_not_keep_a_message_from_a_peer(simple,
     publishing.cancel()
 
     assert simple.count(events.Committed) > 0
+
+
+async def restart_in_pause(simple, times):
+    """Have workers stop while a message waits, as deploys during an outage do."""
+    simple.invoke = fail
+    await simple.publish(OrderPlaced("ann", 1))
+    for _ in range(times):
+        pauses = simple.count(events.ConsumerPaused)
+        await simple.consume(
+            simple.consumer(errors=OPTIONS["errors"]),
+            until=lambda pauses=pauses: simple.count(events.ConsumerPaused) > pauses,
+        )
+
+
+async def test_a_peer_gets_a_second_delivery_under_an_unknown_limit(simple, counts):
+    await restart_in_pause(simple, 1)
+    simple.invoke = lambda order, context: len(counts) > 2 or fail(order, context)
+
+    workers = [simple.consumer(**OPTIONS) for _ in range(2)]
+    await simple.consume(*workers, until=lambda: simple.count(events.Committed))
+
+    assert counts == [1, 2, 3]
+
+
+@pytest.mark.parametrize(("restarts", "workers"), [(1, 1), (2, 2)])
+async def test_a_delivery_that_may_be_the_last_is_kept(simple, counts, restarts, workers):
+    await restart_in_pause(simple, restarts)
+
+    await simple.consume(
+        *(simple.consumer(**OPTIONS) for _ in range(workers)),
+        until=lambda: simple.count(events.ConsumerPaused) > 30,
+    )
+
+    assert max(counts) == restarts + 1
+
+
+async def test_a_high_limit_does_not_delay_a_peer(simple, counts, monkeypatch):
+    monkeypatch.setattr(MemoryDelivery, "delivery_limit", 1000, raising=False)
+    await restart_in_pause(simple, 12)
+    simple.invoke = lambda order, context: len(counts) > 13 or fail(order, context)
+
+    workers = [simple.consumer(**OPTIONS) for _ in range(2)]
+    await simple.consume(*workers, until=lambda: simple.count(events.Committed))
+
+    assert counts[-1] == 14

@@ -547,7 +547,7 @@ class RabbitmqBroker:
             )
         )
         limit = subscription.limit = await self._inspector.queue_limit(group)
-        may_be_quorum = kind is ForeignSubscription or self._names.queue_type == "quorum"
+        may_be_quorum = await self._inspector.may_be_quorum(group)
         subscription.is_counted = limit.is_counted if limit else may_be_quorum
         self._groups.add(group)
         self._subscriptions.add(subscription)

@@ -26,7 +26,7 @@ from postroom.brokers.rabbitmq.client import (
 from postroom.brokers.rabbitmq.connection import Connection
 from postroom.brokers.rabbitmq.management import ENABLE, Management
 from postroom.brokers.rabbitmq.publisher import Target, target_of
-from postroom.brokers.rabbitmq.subscription import DEFAULT_DELIVERY_LIMIT, QueueLimit
+from postroom.brokers.rabbitmq.subscription import DEFAULT_DELIVERY_LIMIT, UNLIMITED, QueueLimit
 from postroom.brokers.rabbitmq.topology import Names, declarations, lookup, route
 from postroom.diagnostics import Problem
 from postroom.errors import BrokerUnavailable
@@ -63,7 +63,7 @@ class Inspector:
         self._connect = connect
         self._management = management
         self._bindings = bindings
-        self._not_streams: dict[str, Connection] = {}
+        self._queue_types: dict[str, tuple[Connection, str | None]] = {}
 
     async def parts(
         self, groups: Mapping[str, Sequence[str]], other_topics: Collection[str]
@@ -174,26 +174,37 @@ class Inspector:
 
     async def stream_problem(self, group: str) -> Problem | None:
         """Return the problem of a group whose source names a stream."""
+        if await self._foreign_queue_type(group) == "stream":
+            return stream_problem(self._names.queue(group))
+        return None
+
+    async def _foreign_queue_type(self, group: str) -> str | None:
         if not self._names.has_foreign_queue(group):
             return None
         queue, connection = self._names.queue(group), await self._connect()
         # Once for each connection, because RabbitMQ logs the question as an error.
-        if self._not_streams.get(queue) is connection:
-            return None
-        kind = await queue_type(connection, queue)
-        if kind == "stream":
-            return stream_problem(queue)
-        if kind is not None:
-            self._not_streams[queue] = connection
-        return None
+        asked_on, kind = self._queue_types.get(queue, (None, None))
+        if asked_on is not connection or kind in {None, "stream"}:
+            kind = await queue_type(connection, queue)
+            self._queue_types[queue] = connection, kind
+        return kind
 
     async def queue_limit(self, group: str) -> QueueLimit | None:
         """Return the delivery limit of the group's first queue, if the management API tells it."""
         if self._management is not None:
+            queue = self._names.queue(group, 0)
             with suppress(BrokerUnavailable):
-                settings = await self._management.settings("queue", self._names.queue(group, 0))
+                settings = await self._management.settings("queue", queue)
+                # The statistics are seconds old, but before 4.2.5 only they have the policy.
+                settings |= await self._management.settings("queue", queue, statistics=False)
                 return _queue_limit(settings, (await self._connect()).version)
         return None
+
+    async def may_be_quorum(self, group: str) -> bool:
+        """Return False if the group's queue is known to be classic."""
+        if self._names.has_foreign_queue(group):
+            return await self._foreign_queue_type(group) != "classic"
+        return self._names.queue_type == "quorum"
 
     async def _check_patterns(self, exchange: str, patterns: str) -> list[Problem]:
         kind = await self._type_of(exchange)
@@ -285,9 +296,11 @@ def _limits(settings: Mapping[str, Any], version: tuple[int, int]) -> dict[str, 
 
 
 def _queue_limit(settings: Mapping[str, Any], version: tuple[int, int]) -> QueueLimit:
-    """Count on a quorum queue without a limit too: the API shows a new policy only later."""
+    """Count on a quorum queue without a limit too: a policy can give it one at any time."""
     policy = settings.get("effective_policy_definition") or {}
     # The lower of the argument and the policy applies, and -1 stands for no limit.
     values = (_limits(settings, version).get("delivery-limit"), dict(policy).get("delivery-limit"))
     deliveries = [value + 1 for value in values if isinstance(value, int) and value >= 0]
+    if "effective_policy_definition" in settings:
+        deliveries.append(UNLIMITED)
     return QueueLimit(settings.get("type") != "classic", min(deliveries, default=None))

@@ -41,11 +41,12 @@ class Management:
             path = ["exchanges", to, "bindings", "destination"]
         return await asyncio.to_thread(lambda: self._get(_bindings, *path))
 
-    async def settings(self, kind: str, name: str) -> dict[str, Any]:
+    async def settings(self, kind: str, name: str, *, statistics: bool = True) -> dict[str, Any]:
         """Return the description of a queue or an exchange. Raises BrokerUnavailable."""
-        return await asyncio.to_thread(self._get, dict[str, Any], f"{kind}s", name)
+        query = "" if statistics else "?disable_stats=true"
+        return await asyncio.to_thread(self._get, dict[str, Any], f"{kind}s", name, query=query)
 
-    def _get(self, parse: Callable[[Any], T], resource: str, *names: str) -> T:
+    def _get(self, parse: Callable[[Any], T], resource: str, *names: str, query: str = "") -> T:
         url = self._options.url
         parts = ("api", resource, url.vhost, *names)
         path = "/".join([self._url.path.rstrip("/"), *(quote(part, safe="") for part in parts)])
@@ -53,7 +54,7 @@ class Management:
         api = f"the management API at {self._url.netloc}"
         try:
             with closing(self._connection()) as connection:
-                connection.request("GET", path, headers={"Authorization": f"Basic {login}"})
+                connection.request("GET", path + query, headers={"Authorization": f"Basic {login}"})
                 with connection.getresponse() as response:
                     if response.status != HTTPStatus.OK:
                         raise BrokerUnavailable(f"{api} answered HTTP {response.status}")

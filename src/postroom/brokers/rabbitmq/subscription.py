@@ -2,6 +2,7 @@
 
 import asyncio
 import logging
+import sys
 from collections.abc import Awaitable, Callable, Coroutine
 from contextlib import suppress
 from dataclasses import replace
@@ -37,6 +38,7 @@ _CLOCK_TOLERANCE = timedelta(milliseconds=20)
 """Tolerance for clock differences: a message this close to its due time is delivered."""
 DEFAULT_DELIVERY_LIMIT = 20
 """How often a quorum queue of RabbitMQ 4 requeues a message, unless it is told otherwise."""
+UNLIMITED = sys.maxsize
 
 PublishCopy = Callable[[str, str, Copy], Awaitable[None]]
 """Publishes to an exchange with a routing key. Raises BrokerUnavailable or OversizedError."""
@@ -51,6 +53,7 @@ class QueueLimit(NamedTuple):
 
     is_counted: bool
     deliveries: int | None = None
+    """`UNLIMITED` if it has none; None if the API has not told its policy."""
 
 
 class Subscription(BufferedSubscription["RabbitmqDelivery"]):
@@ -312,15 +315,16 @@ class RabbitmqDelivery:
     @property
     def delivery_count(self) -> int | None:
         """How often a quorum queue has delivered it; None in a classic queue, without limits."""
-        requeues = self.requeues(self._subscription.version)
-        is_classic = self._content.redelivered and not requeues
-        return requeues + 1 if self._subscription.is_counted and not is_classic else None
+        # Whatever the queue's type was when it was asked: its owner may have replaced it since.
+        if requeues := self.requeues(self._subscription.version):
+            return requeues + 1
+        return 1 if self._subscription.is_counted and not self._content.redelivered else None
 
     @property
     def delivery_limit(self) -> int | None:
         """How often its queue delivers it at most; None for a foreign one that is unknown.
 
-        A queue without a limit gets the default one when RabbitMQ 3 is upgraded.
+        Postroom's own queue may have the default one: from a policy, or if RabbitMQ 3 declared it.
         """
         limit = self._subscription.limit
         if limit is None and self._subscription.is_foreign:

@@ -2,8 +2,10 @@
 
 Invariant: waiting never uses up a broker's delivery limit. A paused consumer keeps its deliveries.
 If the pause lasts, it unsubscribes so that a peer can try, but only while each message has half
-of its deliveries left. A message that must wait again moves to the inbox, because a restart or the
-broker's timeout could take it back for the last time.
+of its deliveries left. Under an unknown limit, it returns a message in its first delivery, and in
+its second only for a peer: the guarantee covers limits above the number of workers. A message that
+must wait again moves to the inbox, because a restart or the broker's timeout could take it back for
+the last time.
 """
 
 import asyncio
@@ -12,6 +14,7 @@ from contextlib import suppress
 from typing import Any
 
 from postroom._internal.tasks import timeout_after, wait_at_most
+from postroom.abilities.workers import Worker, fingerprint
 from postroom.broker import Delivery
 from postroom.consumer.attempts.shared import SharedParts
 from postroom.consumer.failures import warning
@@ -24,6 +27,9 @@ from postroom.consumer.receiving.ordering import KeyScheduler
 _REFILL = 0.1
 """Seconds for the broker to refill the window after deliveries were stored."""
 _MAX_DOUBLINGS = 10
+_USUAL_LIMIT = 21
+"""Under a higher limit, the time until a pause unsubscribes doubles less often."""
+_SECOND_DELIVERY = 2
 _FIX = "end the pause, or have the queue's owner raise or remove its delivery limit"
 
 
@@ -32,6 +38,30 @@ def may_return(delivery: Delivery) -> bool:
     count = delivery_count(delivery) or 0
     limit = delivery_limit(delivery)
     return count <= 1 if limit is None else count * 2 < limit
+
+
+def _is_far_from_limit(delivery: Delivery) -> bool:
+    """Return whether a peer that gets it before it notices the pause may return it too."""
+    count = delivery_count(delivery)
+    return not count or (count + 1) * 2 < (delivery_limit(delivery) or 0)
+
+
+def _may_go_to_peer(delivery: Delivery) -> bool:
+    """Return whether it has a delivery left, given that the limit is higher than two workers."""
+    is_second = delivery_count(delivery) == _SECOND_DELIVERY
+    return may_return(delivery) or (is_second and delivery_limit(delivery) is None)
+
+
+def _doublings(delivery: Delivery) -> int:
+    returns = (delivery_count(delivery) or 1) - 1
+    return returns * _USUAL_LIMIT // max(delivery_limit(delivery) or 0, _USUAL_LIMIT)
+
+
+def _has_untried_peer(peers: Sequence[Worker], held: Sequence[Delivery]) -> bool:
+    """Return whether a peer runs, and none has had to pause for one of these messages."""
+    waiting = {fingerprint(delivery.message.id) for delivery in held}
+    tried = {attempt.fingerprint for peer in peers for attempt in peer.finished}
+    return waiting.isdisjoint(tried) and any(peer.state == "running" for peer in peers)
 
 
 def _is_at_risk(delivery: Delivery) -> bool:
@@ -86,23 +116,28 @@ class HeldDeliveries:
 
     async def should_return(self, held: Sequence[Delivery], paused_at: float) -> bool:
         """Return whether the pause that began at this time should end the subscription now."""
-        count = max((delivery_count(delivery) or 0 for delivery in held), default=0)
+        is_counted = any(map(delivery_count, held))
         is_operator = self._database.pause.current is not None
-        if is_operator and not count:
-            return self._now() >= self._unseen_until
+        if is_operator and all(map(_is_far_from_limit, held)):
+            return is_counted or self._now() >= self._unseen_until
         waited = self._now() - (paused_at if is_operator else self._failing_since)
         # Or two paused workers would soon use up the deliveries, or store the whole queue.
-        doublings = count and count - 1 + (0 if is_operator else self._stores)
-        patience = self._patience * 2 ** min(doublings, _MAX_DOUBLINGS)
-        if waited < patience or not all(map(may_return, held)):
+        doublings = max(map(_doublings, held), default=0)
+        if is_counted and not is_operator:
+            doublings += self._stores
+        if waited < self._patience * 2 ** min(doublings, _MAX_DOUBLINGS):
             return False
-        if is_operator or not count:
-            return True
-        has_peer = await self._has_peer()
-        if has_peer:
+        if is_operator or not is_counted:
+            return all(map(may_return, held))
+        if not all(map(_may_go_to_peer, held)):
+            return False
+        peers = await self._live_peers()
+        if not (all(map(may_return, held)) or _has_untried_peer(peers or (), held)):
+            return False
+        if peers:
             deliveries = self._parts.running.deliveries
             self.takeover_seconds = getattr(deliveries, "takeover_seconds", 0)
-        return has_peer is not False
+        return peers is None or bool(peers)
 
     async def until_return(self, held: Callable[[], Sequence[Delivery]], paused_at: float) -> None:
         """Wait until `should_return`."""
@@ -113,13 +148,13 @@ class HeldDeliveries:
             if await self.should_return(held(), paused_at):
                 return
 
-    async def _has_peer(self) -> bool | None:
-        """Return whether the consumer has another live worker; None if that cannot be read."""
+    async def _live_peers(self) -> Sequence[Worker] | None:
+        """Return the consumer's other live workers; None if they cannot be read."""
         with suppress(TimeoutError):
             async with timeout_after(self._patience):
                 if workers := await self._parts.peers.read():
                     name = self._parts.name
-                    return any(worker.is_alive and worker.name != name for worker in workers)
+                    return [worker for worker in workers if worker.is_alive and worker.name != name]
         return None
 
     async def protect(self, worker: object, held: Callable[[], Sequence[Delivery]]) -> None:
