@@ -34,6 +34,7 @@ MISSING, REFUSED, DIFFERENT = 404, 403, 406
 ASK_OWNER = "have its owner create it, or correct the consumer's Source or the URL's virtual host"
 MAX_PREFETCH = 65_535
 _QUEUE_TYPE = re.compile(r"rabbit_(classic|quorum)_queue$")
+_REFUSES_OFFSET_FROM = (3, 10)
 _FAILOVER_SECONDS = 30.0
 """How long after a lost connection or a timeout a quorum queue may still lack a leader."""
 
@@ -331,8 +332,11 @@ async def queue_type(connection: Connection, queue: str) -> str | None:
     """Return `classic`, `quorum` or `stream`; None if RabbitMQ does not tell.
 
     Only a stream accepts a consumer with an offset. Any other queue names its type in the refusal,
-    so it never has this consumer, and delivers nothing.
+    so it never has this consumer, and delivers nothing. Servers before 3.10 are not asked: there
+    any queue accepts it, which would requeue a message and delete an auto-delete queue.
     """
+    if connection.version < _REFUSES_OFFSET_FROM:
+        return None
     request = commands.Basic.Consume(queue=queue, arguments={"x-stream-offset": "next"})
     try:
         await call_all(connection, commands.Basic.Qos(prefetch_count=1), request)

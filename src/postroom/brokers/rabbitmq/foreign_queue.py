@@ -27,6 +27,7 @@ from postroom.brokers.rabbitmq.client import (
     exists,
     passive,
     queue_missing,
+    stream_problem,
 )
 from postroom.brokers.rabbitmq.connection import Connection
 from postroom.brokers.rabbitmq.subscription import (
@@ -51,6 +52,8 @@ _RECOVERY_STEP = _RECOVERY_WINDOW // 16
 """Keeps a channel below 32 consumers, up to which RabbitMQ 3 keeps them in order."""
 _FULL_POLL_SECONDS = 0.05
 _COPY_TIMEOUT = 5.0
+_UNTOLD_STREAMS = (3, 9)
+"""The one version that has streams, and does not tell a queue's type."""
 _LAST_DELIVERY = "it was not handled in the last delivery that its queue's delivery limit allows"
 _random = random.SystemRandom()
 
@@ -136,7 +139,12 @@ class ForeignSubscription(Subscription):
     async def _open_first(self, connection: Connection, *, exclusive: bool) -> Channel:
         self._is_exclusive = exclusive
         self._consumer_window = window = min(self._prefetch, MAX_PREFETCH)
-        return await self._open(connection, window, exclusive=exclusive, tag=self._tag)
+        channel = await self._open(connection, window, exclusive=exclusive, tag=self._tag)
+        # Only a stream does not count this consumer.
+        if self.version == _UNTOLD_STREAMS and not await self._consumers(connection):
+            stream = stream_problem(self.queues[0])
+            raise TopologyMissing(f"{stream.problem}; {stream.fix}")
+        return channel
 
     async def _replace_consumer(self, channel: Channel, window: int) -> None:
         """Receive up to `window` further messages, and keep those that have arrived."""
