@@ -4,6 +4,8 @@ import asyncio
 import gc
 import inspect
 import logging
+import subprocess
+import sys
 import unittest
 from contextlib import contextmanager, suppress
 from typing import Annotated, Any
@@ -13,7 +15,7 @@ import sqlmodel
 from fastapi import Depends, FastAPI, HTTPException
 from flask import Flask, abort
 from flask_sqlalchemy import SQLAlchemy
-from sqlalchemy import event, select
+from sqlalchemy import event, insert, select, text, update
 from sqlalchemy.ext.asyncio import AsyncSession, async_scoped_session, async_sessionmaker
 from sqlalchemy.orm import Session, scoped_session, sessionmaker
 
@@ -108,17 +110,116 @@ def test_an_earlier_exception_or_a_clean_exit_excuses_no_put(app, engine, expect
             raise SystemExit(0)
 
 
-@pytest.mark.parametrize("flushes", [False, True])
-def test_a_put_that_is_dropped_with_other_changes_is_no_error(app, engine, caplog, flushes):
+async def test_nor_does_a_clean_exit_from_async_code(async_engine, expect):
+    app = Postroom.from_engine(async_engine, broker="memory:")
+
+    with expect(app) as lines, suppress(SystemExit):
+        async with AsyncSession(async_engine) as session:
+            await session.commit()
+            lines.append(here(app.put(session, PLACED)))
+            raise SystemExit(0)
+
+
+SCRIPT = """
+import sys
+from sqlalchemy import create_engine
+from sqlalchemy.orm import Session
+from postroom import Message, Postroom
+
+engine = create_engine("sqlite:///shop.db")
+app = Postroom.from_engine(engine)
+kept = Session(engine)
+
+def main(session):
+    session.commit()
+    app.put(session, Message(type="placed", payload=b""))
+    return {code}
+
+sys.exit(main({session}))
+"""
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(("session", "code"), [("kept", 0), ("Session(engine)", 3)])
+@pytest.mark.usefixtures("place")
+def test_a_script_that_ends_with_sys_exit_is_reported(tmp_path, session, code):
+    (tmp_path / "script.py").write_text(SCRIPT.format(session=session, code=code))
+
+    result = subprocess.run(
+        [sys.executable, "script.py"], cwd=tmp_path, capture_output=True, text=True, check=False
+    )
+
+    assert result.returncode == code
+    assert result.stderr.count("script.py:13 came after the commit") == 1
+
+
+CHANGES = {
+    "add": lambda session: session.add(Order("2")),
+    "flush": lambda session: (session.add(Order("2")), session.flush()),
+    "update": lambda session: session.execute(update(Order).values(id="2")),
+    "no-row": lambda session: session.execute(update(Order).where(Order.id == "").values(id="2")),
+    "returning": lambda session: session.execute(update(Order).values(id="2").returning(Order.id)),
+    "bulk": lambda session: session.execute(
+        insert(Order), [{"id": "2", "state": "new", "version": 1}]
+    ),
+    "text": lambda session: session.execute(text("delete from orders")),
+    "connection": lambda session: session.connection().execute(Order.__table__.delete()),
+}
+
+
+@pytest.mark.parametrize("is_put_first", [False, True])
+@pytest.mark.parametrize("change", CHANGES)
+def test_a_put_that_is_dropped_with_other_changes_is_no_error(
+    app, engine, caplog, change, is_put_first
+):
     with Harness(app), Session(engine) as session:
-        session.commit()
         session.add(Order("1"))
-        if flushes:
-            session.flush()
+        session.commit()
+        if is_put_first:
+            app.put(session, PLACED)
+        CHANGES[change](session)
         app.put(session, PLACED)
         session.close()
 
     assert [record.levelno for record in caplog.records] == [logging.WARNING]
+
+
+def test_nor_is_it_in_an_outer_transaction(app, engine):
+    begin_immediately(engine)
+
+    with Harness(app) as outbox, engine.connect() as connection, connection.begin():
+        with (
+            outbox.joined(connection),
+            Session(connection, join_transaction_mode="create_savepoint") as session,
+        ):
+            session.commit()
+            CHANGES["update"](session)
+            app.put(session, PLACED)
+        outbox_rows = connection.scalar(text("select count(*) from postroom_outbox"))
+
+    assert outbox_rows == 0  # and the harness has not warned
+
+
+@pytest.mark.parametrize("change", ["flush", "update"])
+def test_a_session_with_other_changes_that_nobody_closes_warns(app, engine, caplog, change):
+    session = Session(engine)
+    session.commit()
+    app.put(session, PLACED)
+    CHANGES[change](session)
+    connection = session.connection()
+
+    del session
+    gc.collect()
+    connection.close()
+
+    assert [record.levelno for record in caplog.records] == [logging.WARNING]
+
+
+def test_a_raw_query_is_no_other_change(app, engine, expect):
+    with expect(app) as lines, Session(engine) as session:
+        session.commit()
+        session.execute(text("select 1"))
+        lines.append(here(app.put(session, PLACED)))
 
 
 @pytest.mark.parametrize("ending", ["remove", "collect"])
@@ -222,8 +323,8 @@ def test_a_commit_that_fails_is_silent(app, engine, expect):
             session.commit()
 
 
-@pytest.mark.parametrize("status", [200, 409])
-def test_flask_reports_at_its_teardown_unless_the_view_aborts(engine, expect, status):
+@pytest.mark.parametrize("status", [200, 409, 500])
+def test_flask_reports_at_its_teardown_unless_the_view_raises(engine, expect, status):
     flask = Flask(__name__)
     flask.config |= {"SQLALCHEMY_DATABASE_URI": engine.url, "POSTROOM_BROKER": "memory:"}
     db = SQLAlchemy(flask)
@@ -233,6 +334,8 @@ def test_flask_reports_at_its_teardown_unless_the_view_aborts(engine, expect, st
     def place_order():
         db.session.commit()
         line = here(postroom.put(db.session, PLACED))
+        if status == 500:
+            raise Changed
         return line if status == 200 else abort(status)
 
     with expect(postroom.for_app(flask)) as lines:

@@ -1,17 +1,17 @@
 """Report a put that follows the last commit of a SQLAlchemy session or connection.
 
 Such a put cannot be refused, because another commit may follow. It is reported when its session or
-connection is closed or collected, unless a commit, a rollback or an exception came first.
+connection is closed or collected, unless a commit or a rollback came first, an exception causes the
+close, or the session has other writes.
 """
 
 import asyncio
-import dis
-import gc
 import inspect
 import logging
 import sys
 from collections.abc import Iterable, Iterator, Sequence
 from contextlib import suppress
+from dataclasses import dataclass
 from functools import partial
 from itertools import dropwhile, takewhile
 from types import FrameType
@@ -25,23 +25,31 @@ from sqlalchemy.util.concurrency import await_only, in_greenlet
 from postroom.connections.await_check import is_sqlalchemy
 from postroom.connections.captures import Capture, LatePut, captures
 from postroom.connections.detect import unwrapped
-from postroom.connections.sqlalchemy_sessions import connections_of, sync_target
+from postroom.connections.sqlalchemy_sessions import INTERNAL, connections_of, sync_target
 from postroom.message import Message
 
 _log = logging.getLogger("postroom.outbox")
-# Attributes, because a weak dictionary would never free a key that the frames of its value hold.
 _WATCH = "_postroom_late_puts"
 _COMMIT = "_postroom_commit"
-"""Of a session that has committed: False if that was within an outer transaction."""
+"""Of a session that has committed, and has written nothing since."""
 _SESSION = "_postroom_session"
 """Of a connection: a reference to the session that has opened it after a commit."""
+_USER = "_postroom_user"
+"""The same, also if the session has only joined the connection."""
 _committed = WeakKeyDictionary[object, "ref[_Watch] | None"]()
 """The pool's checkouts that have committed, each with the watch of its connection."""
 
 
+@dataclass(slots=True)
+class LastCommit:
+    """A session's last commit."""
+
+    logs_late_puts: bool
+    """False within an outer transaction, and once the session has written something else."""
+
+
 class _Call(NamedTuple):
     put: LatePut
-    callers: list[FrameType]
     task: "ref[asyncio.Task[Any]] | None"
     savepoint: SessionTransaction | None
     capture: Capture | None
@@ -79,11 +87,8 @@ class _Watch:
         self._report(is_collected=False)
 
     def _report(self, *, is_collected: bool) -> None:
-        """Report the puts, unless an exception has ended one of their callers."""
         calls = list(self.calls.values())
         self.forget()
-        if any(_has_raised(frame) for call in calls for frame in call.callers):
-            return
         for call in calls:
             if self.logs:
                 _log.error("%s", call.put.describe())
@@ -115,9 +120,14 @@ def note_write(connection: object, store: object, messages: Iterable[Message]) -
         _add(target, store, messages)
 
 
-def logs_late_puts(session: Session) -> bool:
-    """Return whether a lost put of this session is logged here."""
-    return bool(getattr(session, _COMMIT, None))
+def last_commit(session: Session) -> LastCommit:
+    """Return what tells whether a lost put is logged here, also after the session is freed."""
+    return getattr(session, _COMMIT, None) or LastCommit(logs_late_puts=False)
+
+
+def note_failure(session: object) -> None:
+    """Excuse its puts: a framework has caught an exception, and will close the session later."""
+    _forget(sync_target(session))
 
 
 def watch_commits(engine: Engine) -> None:
@@ -148,10 +158,10 @@ def _add(target: Session | Connection, store: object, messages: Iterable[Message
         _on_change(target)
         return
     in_task = takewhile(lambda frame: _module(frame) != "asyncio.events", _stack())
-    callers = list(dropwhile(_is_ours, in_task))
+    caller = next(dropwhile(_is_ours, in_task), None)
     line = "an unknown line"  # a coroutine that was given to a task, as by `gather`, has no caller
-    if callers:
-        line = f"{callers[0].f_code.co_filename}:{callers[0].f_lineno}"
+    if caller is not None:
+        line = f"{caller.f_code.co_filename}:{caller.f_lineno}"
     watch: _Watch | None = getattr(target, _WATCH, None)
     if watch is None:
         watch = _Watch()
@@ -162,7 +172,7 @@ def _add(target: Session | Connection, store: object, messages: Iterable[Message
     if isinstance(target, Connection):
         _committed[target.connection], savepoint = ref(watch), None
     else:
-        watch.logs, savepoint = logs_late_puts(target), target.get_nested_transaction()
+        watch.logs, savepoint = last_commit(target).logs_late_puts, target.get_nested_transaction()
     types = frozenset(message.type for message in messages)
     earlier, capture = watch.calls.get((line, types)), captures.get(id(store))
     kind = "connection" if isinstance(target, Connection) else "session"
@@ -171,7 +181,7 @@ def _add(target: Session | Connection, store: object, messages: Iterable[Message
     with suppress(RuntimeError):  # no event loop
         task = asyncio.current_task()
     watch.calls[line, types] = _Call(
-        put, callers, None if task is None else ref(task), savepoint, capture, sys.exception()
+        put, None if task is None else ref(task), savepoint, capture, sys.exception()
     )
     if capture is not None:
         capture.put_late(put)
@@ -195,14 +205,6 @@ def _is_ours(frame: FrameType) -> bool:
     return _module(frame).startswith("postroom.")
 
 
-def _has_raised(frame: FrameType) -> bool:
-    """A framework may handle the exception before it closes the session, as after `abort(400)`."""
-    # CPython tracks a frame once its function has ended.
-    if not gc.is_tracked(frame):
-        return False
-    return not dis.opname[frame.f_code.co_code[frame.f_lasti]].startswith("RETURN")
-
-
 def _is_unwinding(
     tasks: Iterable["asyncio.Task[Any] | None"], handled: Sequence[BaseException | None]
 ) -> bool:
@@ -210,8 +212,10 @@ def _is_unwinding(
     error = sys.exception()
     if error is None and in_greenlet():
         error = await_only(_current_exception())
+    if error is None and in_greenlet():
+        error = next(filter(None, map(_exception_in_exit, tasks)), None)
     if error is None:
-        return in_greenlet() and any(map(_awaits_exit, tasks))
+        return False
     is_clean_exit = isinstance(error, SystemExit) and not error.code
     return not is_clean_exit and all(error is not earlier for earlier in handled)
 
@@ -220,16 +224,16 @@ async def _current_exception() -> BaseException | None:
     return sys.exception()
 
 
-def _awaits_exit(task: "asyncio.Task[Any] | None") -> bool:
-    """Return whether it leaves an `async with` by an exception; another task does the closing."""
+def _exception_in_exit(task: "asyncio.Task[Any] | None") -> BaseException | None:
+    """Return the one by which it leaves an `async with`; another task does the closing."""
     awaited: object = None if task is None else task.get_coro()
     while (frame := getattr(awaited, "cr_frame", None)) is not None:
-        if frame.f_code.co_name == "__aexit__" and any(
-            isinstance(value, BaseException) for value in frame.f_locals.values()
-        ):
-            return True
+        if frame.f_code.co_name == "__aexit__":
+            for value in frame.f_locals.values():
+                if isinstance(value, BaseException):
+                    return value
         awaited = getattr(awaited, "cr_await", None)
-    return False
+    return None
 
 
 # Listeners
@@ -253,12 +257,22 @@ def _on_begin(session: Session, transaction: SessionTransaction, connection: Con
         _, _, _, is_own = transaction._connections[connection]  # noqa: SLF001
         if is_own:
             setattr(connection, _SESSION, ref(session))
+        setattr(connection, _USER, ref(session))
+        event.listen(connection, "after_cursor_execute", _on_statement, named=True)
 
 
-@event.listens_for(Session, "after_flush")
-def _on_change(session: Session, *_: object) -> None:
+def _on_statement(*, conn: Connection, cursor: Any, context: Any, **_: object) -> None:
+    session = getattr(conn, _USER)()
+    if session is None or context is None or context.execution_options.get(INTERNAL):
+        return
+    if context.is_crud or (cursor.description is None and cursor.rowcount > 0):
+        _on_change(session)
+
+
+def _on_change(session: Session) -> None:
     """A put beside other changes shares their fate, so a close is an ordinary way to drop both."""
-    if vars(session).pop(_COMMIT, None) is not None:
+    if (commit := vars(session).pop(_COMMIT, None)) is not None:
+        commit.logs_late_puts = False
         _forget(session)
 
 
@@ -273,7 +287,8 @@ def _on_committing(session: Session) -> None:
 def _on_commit(session: Session) -> None:
     if not session.in_nested_transaction():
         _forget(session)
-        setattr(session, _COMMIT, not any(map(Connection.in_transaction, connections_of(session))))
+        is_within_outer = any(map(Connection.in_transaction, connections_of(session)))
+        setattr(session, _COMMIT, LastCommit(logs_late_puts=not is_within_outer))
 
 
 @event.listens_for(Session, "after_rollback")

@@ -14,7 +14,7 @@ from sqlalchemy.orm import Session, SessionTransaction
 from postroom.codecs import PutOptions
 from postroom.codecs.encoding import may_block
 from postroom.connections import require_transaction
-from postroom.connections.late_puts import logs_late_puts
+from postroom.connections.late_puts import LastCommit, last_commit
 from postroom.connections.sqlalchemy_sessions import (
     check_bound_commits,
     check_unless_guarded,
@@ -83,8 +83,8 @@ class AppSessionOutbox(SessionOutbox):
                     raise
         session.info.setdefault(_USED, []).append(self)
         if self._writer(session) is self:
-            kind = PendingMessages if logs_late_puts(session) else _ExpectingCommit
-            pending = session.info[self] = kind(self)
+            pending = session.info[self] = _ExpectingCommit(self)
+            pending.last_commit = last_commit(session)
             # In a commit's own listeners and flush, it is too late to wait for the commit.
             running = getattr(getattr(root, "_current_fn", None), "__name__", "")
             pending.writing = running in {"commit", "prepare", "_prepare_impl"}
@@ -92,8 +92,8 @@ class AppSessionOutbox(SessionOutbox):
             _on_begin(session, root, connection)
 
     def _ended(self, session: Session, transaction: SessionTransaction) -> None:
-        if transaction.parent is None and sys.exception() is None and not logs_late_puts(session):
-            _warn_if_unwritten(self._pending(session))
+        if transaction.parent is None and sys.exception() is None:
+            _warn_if_unwritten(self._pending(session), last_commit(session))
         super()._ended(session, transaction)
 
 
@@ -102,12 +102,14 @@ def _url(outbox: SessionOutbox) -> object:
 
 
 class _ExpectingCommit(PendingMessages):
+    last_commit: LastCommit
+
     def __del__(self) -> None:
-        _warn_if_unwritten(self)  # a session that nobody has closed
+        _warn_if_unwritten(self, self.last_commit)  # a session that nobody has closed
 
 
-def _warn_if_unwritten(pending: PendingMessages) -> None:
-    if (unwritten := pending.unwritten()) and pending.refusal is None:
+def _warn_if_unwritten(pending: PendingMessages, commit: LastCommit) -> None:
+    if (unwritten := pending.unwritten()) and pending.refusal is None and not commit.logs_late_puts:
         _log.warning(
             "a session ended without a commit, so what was put into it is not sent (%s); unless "
             "the work failed, call put() before session.commit(), and defer() too",

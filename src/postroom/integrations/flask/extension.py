@@ -17,6 +17,7 @@ from postroom.app import Postroom, require_unique_names
 from postroom.app.wiring import remove_consumers, share_middleware
 from postroom.codecs import PutOptions
 from postroom.connections import SqlalchemySession, SyncConnection
+from postroom.connections.late_puts import note_failure
 from postroom.consumer import Consumer
 from postroom.consumer.middleware import as_middleware
 from postroom.consumer.options import ConsumerArguments, M
@@ -71,6 +72,7 @@ class FlaskPostroom(DeclaresTasks):
         with app.app_context():
             postroom = app.extensions["postroom"] = Postroom.from_engine(self._db.engine, **options)
         share_middleware(postroom, self._middleware)
+        _note_failures(app, self._db)
         with self._lock:
             self._app_count += 1
             self._app_numbers[app] = self._app_count
@@ -179,6 +181,17 @@ class FlaskPostroom(DeclaresTasks):
     ) -> tuple[Message, ...]:
         """Put the events into the transaction of `db.session`; see `Postroom.put`."""
         return self.for_app().put(session, *events, **options)
+
+
+def _note_failures(app: Any, db: SQLAlchemy) -> None:
+    """Flask handles a view's exception before it closes the session, and has no signal for that."""
+    handle = app.handle_user_exception
+
+    def handle_user_exception(*arguments: Any) -> Any:
+        note_failure(db.session)
+        return handle(*arguments)
+
+    app.handle_user_exception = handle_user_exception
 
 
 def _needs_flask() -> Any:
