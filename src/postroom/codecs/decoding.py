@@ -249,6 +249,24 @@ class Body:
             raise Undecodable(f"the body is not JSON ({error})") from None
 
 
+def json_hash(message: Message, max_bytes: int) -> int | None:
+    """Return a hash that all spellings of a JSON payload share in this process; None for others."""
+    try:
+        data = _comparable_data(without_lone_surrogates(plain_json(message, max_bytes)))
+        return hash(_sorted_json(data))
+    except JSON_ERRORS:
+        return None
+
+
+def _comparable_number(text: str) -> int | float:
+    number = float(text)
+    return int(number) if number.is_integer() else number
+
+
+_comparable_data = msgspec.json.Decoder(float_hook=_comparable_number).decode
+_sorted_json = msgspec.json.Encoder(order="sorted").encode
+
+
 def _body_data(document: str | bytes) -> object:
     try:
         return _plain_data(document)

@@ -1,10 +1,13 @@
 """What a consumer without a source makes of copied headers, and the time of a record."""
 
+import gzip
 from contextlib import asynccontextmanager
+from dataclasses import dataclass
+from urllib.parse import parse_qs
 
 import pytest
 
-from postroom import Message, Postroom, Source, events, ids
+from postroom import Codec, Message, Postroom, Source, events, ids, message
 from postroom.brokers.kafka import KafkaBroker
 from postroom.brokers.kafka.mapping import record_of
 from tests.brokers.kafka.fixtures import everything, make_topic, put
@@ -24,9 +27,9 @@ class Kitchen:
         url = f"sqlite:///{folder}/kitchen.db"
         self.app = Postroom.from_url(url, broker=broker, observers=[self.seen.append])
 
-    def send(self, topic, message_id, value):
-        """Send a record with the headers of an order whose body is `ordered`."""
-        order = Message(id=message_id, type="order.placed", topic=self.ordered, payload=b"ordered")
+    def send(self, topic, message_id, value, original=b"ordered"):
+        """Send a record with the headers of an order whose body is `original`."""
+        order = Message(id=message_id, type="order.placed", topic=self.ordered, payload=original)
         put(self.log.servers, topic, value, key=b"k", headers=record_of(order).headers)
 
     def events_of(self, kind):
@@ -36,9 +39,9 @@ class Kitchen:
         self.handled.append(received)
 
     @asynccontextmanager
-    async def running(self, records, **options):
+    async def running(self, records, into=None, **options):
         consumer = self.app.consumer("kitchen", **options)
-        consumer.on("order.placed", topic=self.ordered)(self.take)
+        consumer.on("order.placed", topic=self.ordered, into=into)(self.take)
         consumer.on(self.baked)(self.take)
         async with self.app:
             await self.app.store.migrate()
@@ -71,6 +74,63 @@ async def test_a_neighbours_record_is_dead_and_a_proxys_is_handled_once(kitchen)
     assert all("has copied Postroom's headers" in event.error for event in dead)
     problems = [event.problem for event in kitchen.events_of(events.Warned)]
     assert any("may be skipped as a duplicate" in problem for problem in problems)
+
+
+ORDER = '{"name":"Zoë/1","total":10.0,"items":[{"a":1,"b":0.5},2]}'
+SAME_ORDER = [
+    '{\n  "name": "Zoë/1", "total": 10.0, "items": [{"a": 1, "b": 0.5}, 2]\n}\n'.encode(),
+    b'{"items":[{"b":5e-1,"a":1},2],"name":"Zo\\u00eb\\/1","total":10}',
+    ORDER.encode("utf-8-sig"),
+    ORDER.encode("utf-16"),
+    gzip.compress(ORDER.encode(), mtime=0),
+]
+OTHER_ORDERS = [
+    ORDER.replace(old, new).encode()
+    for old, new in [
+        ("2]", '2],"baked":true'),
+        ("10.0", '"10.0"'),
+        (":1,", ":true,"),
+        ('{"a":1,"b":0.5},2', '2,{"a":1,"b":0.5}'),
+        ("/", " /"),
+        ("}", ""),
+    ]
+]
+
+
+@message("order.placed", codec=Codec(decode=lambda received: parse_qs(received.payload.decode())))
+@dataclass
+class Form:
+    name: list[str]
+    total: list[str]
+
+
+@pytest.mark.parametrize(
+    ("into", "original", "same", "others"),
+    [
+        pytest.param(None, ORDER.encode(), SAME_ORDER, OTHER_ORDERS, id="json"),
+        pytest.param(
+            Form,
+            b"name=a&total=1",
+            [b"total=1&name=%61"],
+            [b"name=a&total=2", b"\xff"],
+            id="codec",
+            marks=pytest.mark.soak,
+        ),
+    ],
+)
+async def test_a_record_that_is_only_serialized_again_is_a_duplicate(
+    kitchen, into, original, same, others
+):
+    values = [original, *same, *others]
+    for value in values:
+        kitchen.send(kitchen.ordered, "o-1", value, original)
+
+    async with kitchen.running(len(values), into=into):
+        dead = [event.message.payload for event in kitchen.events_of(events.DeadLettered)]
+
+    assert len(kitchen.handled) == 1
+    assert len(kitchen.events_of(events.Duplicate)) == len(same)
+    assert dead == others
 
 
 @pytest.mark.soak

@@ -5,15 +5,19 @@ itself. Kafka's cannot know that for a consumer without a source, so it reports 
 """
 
 from collections.abc import Callable
+from dataclasses import replace
 
 from postroom._internal.cache import BoundedCache
+from postroom.codecs.decoding import json_hash
 from postroom.consumer.options import ConsumerOptions
 from postroom.consumer.topics import topics_of
+from postroom.errors import CodecUnavailable
 from postroom.ids import native, own
 from postroom.message import Message
 from postroom.route import Routes
 
 _FIX = "if another program copies headers to its own messages, give the consumer a `Source`"
+_MAX_KEPT_BYTES = 1024
 
 
 class CopiedHeaders:
@@ -23,21 +27,51 @@ class CopiedHeaders:
         self._options = options
         self._warn = warn
         self._uses_header_id = options.ids in (own, native)
-        self._intact_ids = BoundedCache[str, None]()
-        """After an eviction or a restart, a copy on the original's topic gets only the warning."""
+        self._originals = BoundedCache[str, int | bytes | None]()
+        """By id: the hash of an intact message's JSON, or else its payload if that is short.
+
+        After an eviction or a restart, a copy on the original's topic gets only the warning.
+        """
 
     def choose(self, message: Message, as_foreign: Message | None) -> Message:
         """Return one of the two readings; `as_foreign` is None if the digest fits."""
         if as_foreign is None:
-            self._intact_ids[message.id] = None
+            if self._uses_header_id:
+                self._originals[message.id] = self._content_of(message)
             return message
         problem = f"a message on {message.topic} has Postroom's headers with another body"
-        is_copy = message.id in self._intact_ids or self._is_misplaced(message, as_foreign)
+        is_misplaced = self._is_misplaced(message, as_foreign)
+        if not is_misplaced and self._equals_original(message):
+            return message
+        is_copy = is_misplaced or message.id in self._originals
         if is_copy and self._uses_header_id:
             self._warn(f"{problem}, so its id and type are ignored", f"{_FIX} and `ids`")
             return as_foreign
         self._warn(f"{problem}, and keeps their id, so it may be skipped as a duplicate", _FIX)
         return message
+
+    def _content_of(self, message: Message) -> int | bytes | None:
+        content = json_hash(message, self._options.max_payload_bytes)
+        if content is None and len(message.payload) <= _MAX_KEPT_BYTES:
+            return message.payload
+        return content
+
+    def _equals_original(self, message: Message) -> bool:
+        """Return whether it is the intact message of its id, serialized in another way."""
+        original = self._originals.get(message.id)
+        max_bytes = self._options.max_payload_bytes
+        if not isinstance(original, bytes):
+            return original is not None and original == json_hash(message, max_bytes)
+        registration = self._options.handlers.find(message)
+        if registration is None:
+            return False
+        try:
+            first = registration.decode(replace(message, payload=original), max_bytes)
+            return bool(first == registration.decode(message, max_bytes))
+        except CodecUnavailable:
+            raise
+        except Exception:  # a codec may raise anything
+            return False
 
     def _is_misplaced(self, message: Message, as_foreign: Message) -> bool:
         """Return whether its type is read from other topics, and this one has its own handler."""
