@@ -117,14 +117,21 @@ def _connect_libpq(connect: _Connect, url: str, /, *positional: Any, **given: An
 
 
 def _connect_pymssql(connect: _Connect, url: str, /, **given: Any) -> Any:
-    from postroom.stores.mssql.certificates import verified_login
+    from postroom.stores.mssql.certificates import handshake_fix, verified_login
     from postroom.stores.mssql.url import parse
 
     parsed = parse(url)
     arguments = _without_options(given, url, keep=("charset",))
     if parsed.connect_timeout:
         arguments["login_timeout"] = math.ceil(parsed.connect_timeout)
-    return verified_login(parsed, connect, encryption=parsed.encryption, **arguments)
+    try:
+        return verified_login(parsed, connect, encryption=parsed.encryption, **arguments)
+    except Exception as error:
+        # In pymssql's own error, which SQLAlchemy and the application expect.
+        match error.args, handshake_fix(parsed, error):
+            case ((number, bytes(text)),), str(fix):
+                error.args = ((number, text + fix.encode()),)
+        raise
 
 
 class _MysqlConnector:

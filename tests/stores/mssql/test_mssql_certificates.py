@@ -4,6 +4,7 @@ import asyncio
 import socketserver
 import ssl
 import struct
+import subprocess
 import tempfile
 import threading
 from contextlib import contextmanager, suppress
@@ -46,6 +47,9 @@ class Handshake(socketserver.StreamRequestHandler):
                     self.send(PRELOGIN, outgoing.read())
             incoming.write(self.rfile.read1(8192))
             self.server.logins.append(session.read(8192))
+            if self.server.node_port:
+                session.write(redirect_to(self.server.node_port))
+                self.wfile.write(outgoing.read())
 
     def receive(self):
         (length,) = struct.unpack(">2xH4x", self.rfile.read(8))
@@ -55,13 +59,25 @@ class Handshake(socketserver.StreamRequestHandler):
         self.wfile.write(struct.pack(">BBH4x", kind, 1, len(payload) + 8) + payload)
 
 
+def redirect_to(port):
+    """Return a gateway's reply to a login: LOGINACK, the ENVCHANGE for routing, and DONE."""
+    acknowledgement = b"\x01\x74\x00\x00\x04\x00\x0c\x00\x00\x00"
+    node = struct.pack("<BHH", 0, port, 9) + "127.0.0.1".encode("utf-16-le")
+    routing = struct.pack("<BH", 20, len(node)) + node + bytes(2)
+    tokens = [(0xAD, acknowledgement), (0xE3, routing)]
+    reply = b"".join(struct.pack("<BH", kind, len(data)) + data for kind, data in tokens)
+    reply += b"\xfd" + bytes(12)
+    return struct.pack(">BBH4x", REPLY, 1, len(reply) + 8) + reply
+
+
 @contextmanager
-def sql_server(folder):
+def sql_server(folder, node_port=None):
     with socketserver.ThreadingTCPServer(("127.0.0.1", 0), Handshake) as server:
         server.context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
         server.context.maximum_version = ssl.TLSVersion.TLSv1_2
         server.context.load_cert_chain(folder / "server.pem", folder / "server.key")
         server.logins = []
+        server.node_port = node_port
         threading.Thread(target=server.serve_forever, args=(0.01,)).start()
         try:
             yield server
@@ -183,3 +199,71 @@ def test_an_engine_that_postroom_creates_verifies_too(trusted, stranger):
         got_login.append(bool(server.logins))
 
     assert got_login == [True, False]
+
+
+async def error_of_store(url):
+    with pytest.raises(StoreUnavailable) as outage:
+        await open_store(url).open()
+    return str(outage.value)
+
+
+async def error_of_engine(url):
+    engine = create_engine(url)
+    connect_like_store(engine)
+    with pytest.raises(OperationalError) as outage:
+        await asyncio.to_thread(engine.connect)
+    assert outage.value.orig.args[0][0] in {20002, 20017}
+    return str(outage.value)
+
+
+def url_of(server):
+    return f"mssql+pymssql://ann:secret@localhost:{server.server_address[1]}/db?{DRIVER_18}"
+
+
+CLIENTS = pytest.mark.parametrize("error_of", [error_of_store, error_of_engine])
+
+
+@CLIENTS
+async def test_the_error_names_a_redirect_to_a_node_with_its_own_certificate(
+    error_of, trusted, tmp_path, monkeypatch
+):
+    with certificates("IP:127.0.0.1") as own, sql_server(own) as node:
+        authorities = tmp_path / "both.pem"
+        authorities.write_text((trusted / "ca.pem").read_text() + (own / "ca.pem").read_text())
+        monkeypatch.setenv("SSL_CERT_FILE", str(authorities))
+        with sql_server(trusted, node.server_address[1]) as gateway:
+            error = await error_of(url_of(gateway))
+        error_without_redirect = await error_of(url_of(node))
+
+    assert node.logins == []
+    assert f"redirected the login to 127.0.0.1,{node.server_address[1]}" in error
+    assert "policy to Proxy" in error
+    assert "SSL_CERT_FILE" not in error
+    assert "SSL_CERT_FILE" in error_without_redirect
+    assert "redirect" not in error_without_redirect
+
+
+def self_signed(folder):
+    folder.mkdir()
+    command = (
+        "openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:prime256v1 -nodes -days 2 "
+        "-keyout server.key -out server.pem -subj /CN=localhost "
+        "-addext subjectAltName=DNS:localhost -addext basicConstraints=critical,CA:FALSE"
+    )
+    subprocess.run(command.split(), cwd=folder, check=True, capture_output=True)
+    return folder
+
+
+@CLIENTS
+async def test_a_self_signed_certificate_is_trusted_if_it_is_in_the_file(
+    error_of, tmp_path, monkeypatch
+):
+    listed, other = self_signed(tmp_path / "listed"), self_signed(tmp_path / "other")
+    monkeypatch.setenv("SSL_CERT_FILE", str(listed / "server.pem"))
+
+    with sql_server(listed) as server, sql_server(other) as impostor:
+        await error_of(url_of(server))
+        await error_of(url_of(impostor))
+
+    assert server.logins
+    assert impostor.logins == []

@@ -5,6 +5,7 @@ pymssql has no argument for that. FreeTDS, which it contains, verifies if its co
 """
 
 import os
+import re
 import shutil
 import ssl
 import sys
@@ -15,6 +16,7 @@ from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import Any, TypeVar
 
+from postroom.connections import mssql_errors
 from postroom.errors import StoreError
 from postroom.stores.mssql.url import Url
 
@@ -29,6 +31,20 @@ _SYSTEM_FILES = (
     Path("/usr/local/etc/freetds.conf"),
 )
 """The FreeTDS inside a wheel looks for the system's file only where the wheel was built."""
+_CERTIFICATE = re.compile(r"-----BEGIN ([A-Z ]*CERTIFICATE)-----[\w\s+/=]+-----END \1-----")
+_HANDSHAKE_FAILED = 20002
+"""FreeTDS gives no reason, whether the certificate was refused or the server hung up."""
+_REDIRECT = re.compile(r"\(([^\s()]+,\d+)\)")
+"""Only after a redirect does FreeTDS name the server as `host,port`."""
+_TRUST = (
+    "if the server is running, its certificate is not trusted or not for this host name; set "
+    "SSL_CERT_FILE to its authority's PEM file, or accept any with TrustServerCertificate=yes"
+)
+_PROXY = (
+    "the server redirected the login to {node}, and pymssql accepts only a certificate for {host} "
+    "there; on Azure SQL, set the server's connection policy to Proxy, and elsewhere connect to "
+    "that node, or accept any certificate with TrustServerCertificate=yes"
+)
 
 _Sections = dict[str, dict[str, str]]
 
@@ -43,6 +59,15 @@ def verified_login(url: Url, connect: Callable[..., T], /, **arguments: Any) -> 
     options.setdefault("host", url.host)
     with _configuration.including(section, options):
         return connect(**arguments)
+
+
+def handshake_fix(url: Url, error: Exception) -> str | None:
+    """Return what to do about a login that may have failed for the server's certificate."""
+    if mssql_errors.number(error) != _HANDSHAKE_FAILED or url.verifies is False:
+        return None
+    if redirect := _REDIRECT.search(str(error)):
+        return _PROXY.format(node=redirect[1], host=url.host)
+    return _TRUST if url.verifies else None
 
 
 def _configured(url: Url) -> tuple[str, dict[str, str]]:
@@ -107,10 +132,14 @@ def _system_authorities() -> str:
     """Return the authorities that Python trusts; the OpenSSL inside a wheel does not find them."""
     trusted = ssl.create_default_context().get_ca_certs(binary_form=True)
     certificates = [ssl.DER_cert_to_PEM_cert(certificate) for certificate in trusted]
+    paths = ssl.get_default_verify_paths()
+    # Python also trusts a server's self-signed certificate, but lists only those of authorities.
+    if paths.cafile:
+        certificates += [f"{pem[0]}\n" for pem in _CERTIFICATE.finditer(_read(Path(paths.cafile)))]
     # Python loads the files of this directory only on demand.
-    if directory := ssl.get_default_verify_paths().capath:
-        certificates += [_read(path) for path in Path(directory).glob("????????.[0-9]")]
-    return "\n".join(certificates)
+    if paths.capath:
+        certificates += [_read(path) for path in Path(paths.capath).glob("????????.[0-9]")]
+    return "\n".join(dict.fromkeys(certificates))
 
 
 class _Configuration:

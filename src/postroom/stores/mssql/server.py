@@ -9,7 +9,7 @@ from postroom._internal.redact import redacted
 from postroom._internal.tasks import timeout_after
 from postroom.connections import mssql_errors
 from postroom.errors import StoreError, StoreUnavailable
-from postroom.stores.mssql.certificates import verified_login
+from postroom.stores.mssql.certificates import handshake_fix, verified_login
 from postroom.stores.mssql.connection import MssqlConnection
 from postroom.stores.mssql.thread import ConnectionThread
 from postroom.stores.mssql.url import parse
@@ -19,12 +19,6 @@ from postroom.stores.polling.server import Cause, Timeouts
 _OLDEST_LEVEL = 130
 """The compatibility level of SQL Server 2016, which OPENJSON needs."""
 _LOCK_TIMEOUT = 1222
-_HANDSHAKE_FAILED = 20002
-"""FreeTDS gives no reason, whether the certificate was refused or the server hung up."""
-_TRUST = (
-    "if the server is running, its certificate is not trusted or not for this host name; set "
-    "SSL_CERT_FILE to its authority's PEM file, or accept any with TrustServerCertificate=yes"
-)
 _GRANT = "grant the permissions listed in docs/drivers/mssql.md"
 _FIXES = {
     229: _GRANT,
@@ -89,8 +83,8 @@ class MssqlServer:
         messages = error.args[0][1].decode(errors="replace").split("DB-Lib error message")
         text = " ".join((messages[0] or messages[1].partition(":")[2]).split())
         if reason := mssql_errors.outage_reason(number):
-            may_be_untrusted = number == _HANDSHAKE_FAILED and self._url.verifies
-            fix = f": {_TRUST}" if may_be_untrusted else ""
+            advice = handshake_fix(self._url, error)
+            fix = f": {advice}" if advice else ""
             return StoreUnavailable(f"{self.location}: {reason} ({number}: {text}){fix}")
         fix = f": {_FIXES[number]}" if number in _FIXES else ""
         return StoreError(f"{self.location}: {text} ({number}){fix}")
