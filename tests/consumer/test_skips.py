@@ -34,6 +34,7 @@ from postroom.checks.finding import POSTROOM
 from postroom.cli.views.status import status_document, status_screen
 from postroom.connections import sqlite3_transactions
 from postroom.consumer import heartbeat
+from postroom.consumer.attempts.rule_counts import RuleCounts
 from postroom.errors import UnknownType
 from postroom.observe.logs import LogObserver
 from postroom.observe.metrics import EventMetrics
@@ -360,6 +361,68 @@ async def test_a_rule_that_finds_its_field_in_some_messages_gets_no_note(simple)
     assert await counts(simple) == {("ignored", "viewed"): 1}
     assert (await report(simple))["notes"] == []
     assert not [problem for problem in warnings(simple) if "found nothing" in problem]
+
+
+@pytest.mark.soak_except(("ids", "created"))
+@pytest.mark.parametrize("handler", ["created", "#"], ids=["created", "pattern"])
+@pytest.mark.parametrize("option", ["ids", "type_from", "key_from", "version_from"])
+async def test_a_rule_that_misses_one_type_gets_a_note_and_a_warning_in_rehearse(
+    simple, option, handler
+):
+    value = "created" if option == "type_from" else 1
+    sent = [order(body={"eventId": value}), *(order("paid", body={"event_id": n}) for n in (2, 3))]
+    handlers = [handler] if handler == "#" else []
+    consumer = consumer_of(simple, *handlers, **{option: ids.body("eventId")})
+    rehearse = partial(Operations(app_of(simple)).rehearse, consumers=[consumer])
+    await consume(simple, consumer, *sent)
+    (note,) = (await report(simple))["notes"]
+    with sqlite3_transactions(simple.path)() as connection:
+        SyncOutbox(simple.store).put(connection, *sent)
+
+    rehearsal = await rehearse()
+
+    problem = f"ids.body('eventId') of `{option}` has found nothing in 2 messages of paid,"
+    assert problem in note
+    assert any(problem in warning for warning in warnings(simple))
+    assert [problem in warning for warning in rule_warnings(rehearsal)] == [True]
+    assert rehearsal.failures == 0
+    assert rule_warnings(await rehearse(ignore=["paid"])) == []
+
+
+async def test_a_note_on_one_type_outlasts_its_worker_and_ends_when_the_rule_fits(
+    simple, monkeypatch
+):
+    rule = {"ids": ids.body("eventId")}
+    await consume(simple, consumer_of(simple, **rule), order(body={"eventId": "1"}), order("paid"))
+    (ended,) = await simple.store.workers()
+    monkeypatch.setattr(heartbeat, "_KEEP_ENDED", timedelta(0))
+
+    async def is_replaced():
+        return all(worker.name != ended.name for worker in await simple.store.workers())
+
+    stop = asyncio.Event()
+    running = asyncio.create_task(consumer_of(simple, **rule).run(simple.broker, stop))
+    try:
+        await until(is_replaced)
+    finally:
+        stop.set()
+        await running
+    notes = (await report(simple))["notes"]
+    await consume(simple, consumer_of(simple, **rule), order("paid", body={"eventId": "2"}))
+
+    assert ["1 message of paid" in note for note in notes] == [True]
+    assert (await report(simple))["notes"] == []
+
+
+def test_a_rule_is_counted_for_a_bounded_number_of_types_that_senders_choose(simple):
+    counts = RuleCounts(consumer_of(simple, "#", "paid", ids=ids.body("eventId")))
+
+    for kind in [*(f"type-{number}" for number in range(500)), "paid"]:
+        counts.add_message(order(kind), found=())
+
+    missed = {stats.rule.partition("\t")[2]: stats.missed for stats in counts.stats()}
+    assert len(missed) == 53
+    assert (missed[""], missed["_other"], missed["paid"]) == (501, 450, 1)
 
 
 async def test_one_of_several_new_workers_takes_over_the_counts(simple, monkeypatch):

@@ -4,13 +4,14 @@
 worker whose partition has only unwanted types says nothing about its consumer.
 """
 
+from collections import Counter
 from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import replace
 from datetime import timedelta
 from typing import NamedTuple
 
 from postroom._internal.skips import type_label
-from postroom.abilities.workers import SkipCount, Worker
+from postroom.abilities.workers import RuleStats, SkipCount, Worker
 
 ENOUGH = 20
 """How many skips in a row are unlikely to be chance."""
@@ -18,6 +19,7 @@ _LONG = timedelta(minutes=15)
 _RATIO = 10
 """A wrong id or version lets a few messages pass, and stops this many times more."""
 _NAMED_TYPES = 3
+ALL_TYPES = ""
 _PROBLEMS = {
     "ignored": ("were all ignored", "was ignored"),
     "stale": ("were all stale", "was stale"),
@@ -152,28 +154,56 @@ def _ignored_by_some(live: Sequence[Worker]) -> Iterator[Advice]:
         )
 
 
+def rule_for_type(title: str, label: str) -> str:
+    """Return `RuleStats.rule` for one type's counts; titles and labels have no tabs."""
+    return title if label == ALL_TYPES else f"{title}\t{label}"
+
+
+def title_and_type(stats: RuleStats) -> tuple[str, str]:
+    """Return the arguments of `rule_for_type`."""
+    title, _, label = stats.rule.partition("\t")
+    return title, label
+
+
 def _rules_without_field(workers: Sequence[Worker], current: Sequence[Worker]) -> Iterator[Advice]:
-    in_use = {(stats.option, stats.rule) for worker in current for stats in worker.rules}
+    in_use = {(each.option, title_and_type(each)[0]) for worker in current for each in worker.rules}
+    records = [stats for worker in workers for stats in worker.rules]
     for option, rule in sorted(in_use):
-        records = [
-            stats
-            for worker in workers
-            for stats in worker.rules
-            if (stats.option, stats.rule) == (option, rule)
-        ]
-        missed = sum(stats.missed for stats in records)
-        if missed and not any(stats.has_found for stats in records):
+        own = [stats for stats in records if (stats.option, stats.rule) == (option, rule)]
+        if any(stats.has_found for stats in own):
+            yield from advice_by_type(option, rule, records)
+        elif missed := sum(stats.missed for stats in own):
             yield rule_advice(option, rule, missed)
+
+
+def advice_by_type(option: str, rule: str, records: Iterable[RuleStats]) -> Iterator[Advice]:
+    """Yield the advice on a rule that fits some types, if it has never fitted others."""
+    missed = Counter[str]()
+    fitted = {ALL_TYPES}
+    for stats in records:
+        title, label = title_and_type(stats)
+        if (stats.option, title) == (option, rule):
+            missed[label] += stats.missed
+            if stats.has_found:
+                fitted.add(label)
+    if labels := [label for label, _ in missed.most_common() if label not in fitted]:
+        count = sum(missed[label] for label in labels)
+        yield Advice(
+            f"{option} in {len(labels)} types",
+            count,
+            _rule_problem(option, rule, count, f" of {_names(labels)}"),
+            f"unless that is intended, make `{option}` a function that finds their field too",
+        )
 
 
 def rule_advice(option: str, rule: str, missed: int) -> Advice:
     """Return the advice on a rule that has found nothing in this many messages."""
-    messages = f"{missed:,} message{'s' if missed > 1 else ''}"
+    fix = f"correct the field's name in `{option}`, or remove the rule"
+    return Advice(option, missed, _rule_problem(option, rule, missed), fix)
+
+
+def _rule_problem(option: str, rule: str, missed: int, of_types: str = "") -> str:
+    messages = f"{missed:,} message{'s' if missed > 1 else ''}{of_types}"
     effect = _FALLBACKS.get(option, "so it has no effect")
-    return Advice(
-        option,
-        missed,
-        # Without `=`, or `key_from` would be redacted like a secret.
-        f"the rule {rule} of `{option}` has found nothing in {messages}, {effect}",
-        f"correct the field's name in `{option}`, or remove the rule",
-    )
+    # Without `=`, or `key_from` would be redacted like a secret.
+    return f"the rule {rule} of `{option}` has found nothing in {messages}, {effect}"

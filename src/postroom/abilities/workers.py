@@ -98,6 +98,7 @@ class RuleStats:
 
     option: str
     rule: str
+    """Its title; in the counts of one type, followed by a tab and that type."""
     has_found: bool
     missed: int
     """The messages in which it found nothing, until it first did."""

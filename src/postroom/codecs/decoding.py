@@ -193,7 +193,7 @@ def _read_foreign(
 class Body:
     """A message's payload as plain data, parsed at the first use."""
 
-    __slots__ = ("_data", "_max_bytes", "_message", "codec", "is_guess")
+    __slots__ = ("_data", "_max_bytes", "_message", "codec", "found_by", "is_guess")
 
     def __init__(self, message: Message, max_bytes: int = MAX_DECOMPRESSED) -> None:
         """A compressed payload may expand to at most `max_bytes`."""
@@ -204,6 +204,8 @@ class Body:
         """Reads the payload, if that is not JSON."""
         self.is_guess = False
         """Whether the codec is that of another type's class."""
+        self.found_by: tuple[str, ...] = ()
+        """The options whose rule has found its field in this message."""
 
     @property
     def is_parsed(self) -> bool:

@@ -7,7 +7,7 @@ from functools import partial
 from typing import Literal
 
 from postroom._internal.patterns import check_globs, matches_glob
-from postroom.abilities.skip_advice import rule_advice
+from postroom.abilities.skip_advice import ALL_TYPES, advice_by_type, rule_advice, title_and_type
 from postroom.abilities.workers import RuleStats
 from postroom.broker import Keeper, Sample, Sampler, Source
 from postroom.consumer import Consumer
@@ -176,6 +176,8 @@ class Rehearser:
                 else:
                     text = f"{consumer.name}: {_advice_on(stats)}, {_UNLESS_PUBLISHED}"
                     self._sources.warn("skip_advice", text)
+            for advice in self._advice_by_type(self._identifiers[consumer]) if rows else ():
+                self._sources.warn("skip_advice", f"{consumer.name}: {advice}, {_UNLESS_PUBLISHED}")
 
     def _check_rules(self, consumer: Consumer, identifier: Identifier) -> str | None:
         """Return the error of a misspelled `ids` rule, and warn of other useless rules."""
@@ -185,7 +187,20 @@ class Rehearser:
                 id_rule_error = error
             else:
                 self._sources.warn("skip_advice", f"{consumer.name}: {_advice_on(stats)}")
+        for advice in self._advice_by_type(identifier):
+            self._sources.warn("skip_advice", f"{consumer.name}: {advice}")
         return id_rule_error
+
+    def _advice_by_type(self, identifier: Identifier) -> list[str]:
+        """Return the warnings of the rules that fit only some types of the sample."""
+        records = identifier.counts.stats()
+        kept = [each for each in records if not self._is_ignored(title_and_type(each)[1])]
+        return [
+            f"{advice.problem}; {advice.fix}"
+            for stats in _for_all_types(records)
+            if stats.has_found
+            for advice in advice_by_type(stats.option, stats.rule, kept)
+        ]
 
     def _note_fields(self, consumer: Consumer, message: Message) -> None:
         if field := similar_id_field(consumer, message):
@@ -388,10 +403,12 @@ class Rehearser:
             self._count(consumer, message, state.value, result, error, rule=rule)
 
     def _is_left_out(self, message: Message) -> bool:
-        names = (message.type, type_title(message.type))
-        is_left_out = any(matches_glob(self._ignore, name) for name in names)
+        is_left_out = self._is_ignored(message.type)
         self._has_ignored |= is_left_out
         return is_left_out
+
+    def _is_ignored(self, kind: str) -> bool:
+        return any(matches_glob(self._ignore, name) for name in (kind, type_title(kind)))
 
     def _count(
         self,
@@ -440,7 +457,12 @@ class Rehearser:
 
 def _useless_rules(identifier: Identifier) -> list[RuleStats]:
     """Return the rules that have found nothing in the whole sample."""
-    return [stats for stats in identifier.counts.stats() if stats.missed and not stats.has_found]
+    records = _for_all_types(identifier.counts.stats())
+    return [stats for stats in records if stats.missed and not stats.has_found]
+
+
+def _for_all_types(records: Sequence[RuleStats]) -> list[RuleStats]:
+    return [stats for stats in records if title_and_type(stats)[1] == ALL_TYPES]
 
 
 def _advice_on(useless: RuleStats) -> str:

@@ -255,8 +255,7 @@ class Identifier:
             self._report_if_ignored(identified.error, message)
         elif self._options.versions or self._options.version_from:
             self._check_version(message)
-        if self.counts.unproven and message.payload:  # a tombstone has no fields
-            self.counts.add_message(has_handler=self._handlers.find(message) is not None)
+        self.counts.add_message(message, body.found_by)
         is_typed = not (errors and errors[0].lacks_type)
         if self._reads_foreign_format and is_typed and self._rules.is_ignored(message):
             self._ignore(identified)

@@ -54,7 +54,7 @@ class Rules:
     """Applies one consumer's rules, and warns once of each reason why a key may lose its order."""
 
     def __init__(self, options: ConsumerOptions, warn: Warn, counts: RuleCounts) -> None:
-        self._unproven = counts.unproven
+        self._counts = counts
         self._options = options
         self._handlers = options.handlers
         self._max_bytes = options.max_payload_bytes
@@ -71,20 +71,19 @@ class Rules:
         """Return the id. Raises UnidentifiedError."""
         rule = self._options.ids
         message = delivery.message
-        if body.is_guess:
-            # A wrong id would drop other messages. A wrong key is corrected with the handler.
-            body = Body(message, self._max_bytes)
+        # A wrong id would drop other messages. A wrong key is corrected with the handler.
+        certain_body = Body(message, self._max_bytes) if body.is_guess else body
         if rule is position and message.id and made_at(message.id) is not None:
             self.warn(
                 "`ids.position` ignores the ids that the messages have, so one that a relay "
                 "sends again takes effect twice",
                 "unless different messages share an id, use `ids.native`",
             )
-        message_id = _read("ids", rule, delivery, body)
+        message_id = _read("ids", rule, delivery, certain_body)
         if not message_id and message.id and isinstance(rule, FieldRule):
             return message.id
         if isinstance(message_id, str) and message_id:
-            self._unproven.discard("ids")
+            self._note_found("ids", body)
             return message_id
         if message_id:
             raise _error(f"its id is a {type(message_id).__name__}, which is not a string")
@@ -174,8 +173,12 @@ class Rules:
     def _read_text(self, option: str, rule: Rule, delivery: Delivery, body: Body) -> str | None:
         text = _read_text(option, rule, delivery, body)
         if text is not None:
-            self._unproven.discard(option)
+            self._note_found(option, body)
         return text
+
+    def _note_found(self, option: str, body: Body) -> None:
+        self._counts.note_found(option)
+        body.found_by += (option,)
 
     def with_decoded_key(self, message: Message) -> Message:
         """Decode the key by its topic's codec, whatever the type. Raises UnidentifiedError."""
