@@ -155,6 +155,7 @@ async def test_a_high_limit_does_not_delay_a_peer(simple, counts, monkeypatch):
     simple.invoke = lambda order, context: len(counts) > 13 or fail(order, context)
 
     workers = [simple.consumer(**OPTIONS) for _ in range(2)]
-    await simple.consume(*workers, until=lambda: simple.count(events.Committed))
+    async with asyncio.timeout(20):  # a time that doubled with each delivery would be 100 s
+        await simple.consume(*workers, until=lambda: simple.count(events.Committed))
 
     assert counts[-1] == 14
