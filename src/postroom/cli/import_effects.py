@@ -17,7 +17,6 @@ from subprocess import Popen
 from typing import Any
 
 from postroom.process.children import kill_forked_children
-from postroom.process.frames import module_of, thread_frames
 from postroom.process.handler_work import kill_with_descendants
 
 _ONE_PER_PROCESS = {
@@ -25,7 +24,6 @@ _ONE_PER_PROCESS = {
     *("sentry_sdk", "opentelemetry", "ddtrace", "newrelic"),
 }
 """The packages whose threads serve only their own process."""
-_IDLE_POOL_THREAD = "concurrent.futures.thread", "_worker"
 _FILE_LOCK = re.compile(r"(?m)^lock:.* WRITE \S+ \S+ 0 ")
 """From the file's start, unlike the locks of SQLite."""
 
@@ -43,6 +41,11 @@ class ImportEffects:
             *(f"a socket at {address!r}" for address in _bound_addresses()),
             *(f"a lock on {path}" for path in _locked_files(_descriptors() - self._inherited)),
         ]
+
+    @property
+    def has_programs(self) -> bool:
+        """Whether a child process runs, which would outlive a worker's crash."""
+        return bool(self._programs)
 
     def end_before_exec(self) -> None:
         """End what an exit would end, and what the next import starts again; not on Windows."""
@@ -69,14 +72,8 @@ def _own_threads() -> list[threading.Thread]:
     return [
         thread
         for thread in others
-        if not (_is_per_process(getattr(thread, "_target", None) or thread) or _is_idle(thread))
+        if not _is_per_process(getattr(thread, "_target", None) or thread)
     ]
-
-
-def _is_idle(thread: threading.Thread) -> bool:
-    """Return whether it is a `ThreadPoolExecutor`'s thread that waits for work."""
-    innermost = thread_frames(thread.ident or 0)[:1]
-    return [(module_of(frame), frame.f_code.co_name) for frame in innermost] == [_IDLE_POOL_THREAD]
 
 
 def _has_alarm() -> bool:

@@ -89,15 +89,19 @@ class Supervisor:
         if self._launcher.is_implicit and sys.platform != "win32":
             for kind in (signal.SIGHUP, signal.SIGUSR1, signal.SIGUSR2):
                 if callable(signal.getsignal(kind)):
-                    signal.signal(kind, self._forward)
+                    self.forward(kind)
         async with task_group() as group:
             for number in range(1, count + 1):
                 group.create_task(self._keep_running(number, group, on_restart))
         if self._failures:
             raise self._failures[0]
 
+    def forward(self, *kinds: signal.Signals) -> None:
+        """Pass these signals on: their handlers belong in the process that runs the messages."""
+        for kind in kinds:
+            signal.signal(kind, self._forward)
+
     def _forward(self, number: int, _frame: object) -> None:
-        """The application's signal handler belongs in the process that runs its messages."""
         for worker in self._workers.values():
             if worker.last_report is not None:  # until then, the signal could end it
                 worker.send_signal(number)

@@ -103,7 +103,7 @@ def ends_by_itself() -> bool:
 
 
 def restarts_itself() -> bool:
-    """Return whether the process executes its command again when it must be replaced."""
+    """Return whether a new process follows this one, but only after its end."""
     return _state.restart is not None
 
 
@@ -141,6 +141,15 @@ def restarting(restart: Callable[[], object]) -> Iterator[None]:
         raise
     finally:
         _state.restart = None
+
+
+def restart_now(restart: Callable[[], object]) -> None:
+    """Run the exit functions and call `restart`, also if one of them hangs."""
+    _state.restart = restart
+    _exit_after(_EXIT_TIMEOUT)
+    getattr(atexit, "_run_exitfuncs", bool)()
+    _flush("")
+    restart()
 
 
 @contextmanager

@@ -12,6 +12,7 @@ import typer
 from postroom import events
 from postroom._internal.tasks import in_background
 from postroom.app import Postroom, require_unique_names
+from postroom.cli.bare_supervisor import become_supervisor
 from postroom.cli.counters import EventCounter
 from postroom.cli.event_loop import Loop, loop_factory
 from postroom.cli.exit_codes import InvalidUsage
@@ -68,10 +69,11 @@ from postroom.consumer.lifespans import within_lifespans
 from postroom.consumer.task_lookup import broken_modules
 from postroom.drivers import MEMORY, scheme_of
 from postroom.operations.members import AnyApp, AnyConsumer
+from postroom.outbox import delaying_puts, put_count
 from postroom.outboxes import Outboxes
 from postroom.outboxes.outboxes import sample_of
 from postroom.process.loops import LoopFactory, for_databases
-from postroom.process.replacement import replaceable, restarting
+from postroom.process.replacement import replaceable, restart_now, restarting
 from postroom.process.watchdog import watching_loop
 
 app = typer.Typer()
@@ -157,7 +159,12 @@ def run_command(  # noqa: PLR0913 - one parameter per option
     """
     limits = WorkerLimits.parse(max_messages, max_memory, until_empty=until_empty)
     if parent := Parent.of_this_process():
-        serve(context, consumers_to_run(context, paths), loop=loop, parent=parent, limits=limits)
+        consumers = consumers_to_run(context, paths)
+        if parent.is_bare:
+            with restarting(lambda: None):  # the supervisor does it
+                serve(context, consumers, loop=loop, parent=parent, health=health)
+        else:
+            serve(context, consumers, loop=loop, parent=parent, limits=limits)
         return
     if workers and until_empty:
         raise InvalidUsage("--workers and --until-empty exclude each other")
@@ -178,7 +185,9 @@ def run_command(  # noqa: PLR0913 - one parameter per option
         factory = _handlers_loop(context, loop)
         done, results = run(_run_until_empty(context, consumers, until, health), factory)
     elif own_launcher and not own_launcher.has_restarted and _needs_supervisor(context, consumers):
-        done = _supervise_if_possible(context, consumers, own_launcher, health, loop)
+        done = _supervise_if_possible(
+            context, consumers, own_launcher, health, loop, as_json=as_json
+        )
     else:
         done = serve(context, consumers, loop=loop, health=health, limits=limits)
     names = [consumer.name for consumer in consumers]
@@ -324,9 +333,16 @@ def _supervise_if_possible(
     launcher: Launcher,
     health: str | None,
     loop: Loop,
+    *,
+    as_json: bool,
 ) -> Summary:
-    """Stay one process if a second import would repeat what the first has started, or fails."""
+    """Start a supervisor, without running what the import has started in two processes at once."""
     effects = ImportEffects()
+
+    def start_bare_supervisor() -> None:
+        effects.end_before_exec()
+        names = [consumer.name for consumer in consumers]
+        become_supervisor(launcher, global_options(context).settings(), names, as_json=as_json)
 
     def restart() -> None:
         effects.end_before_exec()
@@ -335,7 +351,13 @@ def _supervise_if_possible(
     if effects.descriptions:
         started = ", ".join(effects.descriptions)
         if sys.platform != "win32":
-            eprint(_NO_SUPERVISOR.format(started))
+            with delaying_puts():
+                has_put = put_count(None) > 0  # the worker's import would put it again
+                if not (has_put or effects.has_programs):
+                    restart_now(start_bare_supervisor)
+            eprint(
+                _NO_SUPERVISOR.format(f"{started}, and has put a message" if has_put else started)
+            )
             with restarting(restart):
                 return serve(context, consumers, loop=loop, health=health)
         eprint(_STARTED_TWICE.format(started))
@@ -387,13 +409,18 @@ def serve(
     """Run the relay and the consumers in this process, inside `setup`, until a signal arrives."""
     counter, stop = EventCounter(), asyncio.Event()
     counts, factory = partial(run_counts, counter), _handlers_loop(context, loop)
+    shares_metrics = parent is not None and not parent.is_bare
 
     async def work() -> None:
-        observers = [counter, *(worker_metrics() if parent else ()), *limits.observers(parent)]
+        observers = [
+            counter,
+            *(worker_metrics() if shares_metrics else ()),
+            *limits.observers(parent),
+        ]
         async with (
             _hosting(context, consumers, observers, health) as (host, _),
             parent.reporting(host.health, counts) if parent else nullcontext(),
-            in_background(export_registry) if parent else nullcontext(),
+            in_background(export_registry) if shares_metrics else nullcontext(),
             setup(host),
         ):
             _check_run(host, consumers)
