@@ -7,6 +7,8 @@ from datetime import timedelta
 
 import pymysql
 import pytest
+import sqlalchemy as sa
+from sqlalchemy.orm import sessionmaker
 
 from postroom import Consumer, events
 from postroom.connections import run, run_async
@@ -307,3 +309,36 @@ async def test_a_snapshot_before_the_handler_is_reported(server, level, first, b
 
     warnings = [event.problem for event in billing.events if isinstance(event, events.Warned)]
     assert [text.partition("because ")[2] for text in warnings] == ([cause] if cause else [])
+
+
+@pytest.mark.parametrize("server", needed(mysql_servers(), "MySQL"))
+@pytest.mark.parametrize("level", [None, "READ COMMITTED"])
+async def test_savepoint_commits_warns_unless_a_rollback_shows_new_rows(server, level):
+    async with mysql_billing("pymysql", server) as billing:
+        url = "mysql+pymysql:" + billing.place.url.partition(":")[2]
+        engine = sa.create_engine(url, **({"isolation_level": level} if level else {}))
+        query(billing.place.url, "drop table if exists member")  # tests share the database
+        query(billing.place.url, "create table member (name varchar(9) primary key)")
+        select_names, seen = sa.text("select name from member"), []
+        consumer = Consumer(
+            "billing",
+            begin=sessionmaker(engine).begin,
+            store=billing.store,
+            savepoint_commits=True,
+            observers=[billing.events.append],
+        )
+
+        @consumer.on(OrderPlaced)
+        def get_or_create(_order, context):
+            context.connection.scalar(select_names)
+            query(billing.place.url, "insert into member values ('ann')")  # a rival wins
+            context.connection.rollback()
+            seen.append(context.connection.scalar(select_names))
+
+        await billing.publish(OrderPlaced("ann", 1))
+        await billing.consume(consumer, until=billing.done(1))
+        engine.dispose()
+
+    warnings = [event for event in billing.events if isinstance(event, events.Warned)]
+    assert seen == (["ann"] if level else [None])
+    assert ["READ COMMITTED" in warning.fix for warning in warnings] == ([] if level else [True])

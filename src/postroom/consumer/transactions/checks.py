@@ -65,20 +65,29 @@ async def _write_and_undo(options: ConsumerOptions, joined: JoinedTransaction) -
 
 
 async def stale_reads(options: ConsumerOptions, executor: Executor) -> Problem | None:
-    """Return a problem if a handler that locks a row may read data from before the lock."""
+    """Return a problem if a handler may read older data than its code expects."""
     if not isinstance(options.store, SnapshotCheck):
         return None
     batched = options.batch > 1
-    check = options.store.early_snapshot(batched=batched)
+    # As in a batch, what would be several transactions shares one snapshot.
+    check = options.store.early_snapshot(batched=batched or options.savepoint_commits)
     try:
         if not await executor.dry_run(lambda tx: tx.joined.run(check)):
             return None
     except Exception:  # a proxy may not support the check
         return None
     cause = "a batch shares one snapshot" if batched else "`begin` uses a table before the handler"
+    risk = (
+        "a query after SELECT ... FOR UPDATE can miss what the lock's previous holder committed, "
+        f"because {cause}"
+    )
+    if options.savepoint_commits:
+        risk = (
+            "a query after commit() or rollback() misses what others have committed since the "
+            "handler's first read, because savepoint_commits keeps one snapshot"
+        )
     return Problem(
-        problem=f"at REPEATABLE READ, a query after SELECT ... FOR UPDATE can miss what the lock's "
-        f"previous holder committed, because {cause}",
+        problem=f"at REPEATABLE READ, {risk}",
         fix='set the connections to READ COMMITTED, as with isolation_level="READ COMMITTED" in '
         "SQLAlchemy",
     )
