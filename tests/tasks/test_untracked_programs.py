@@ -91,6 +91,42 @@ async def test_a_time_limit_kills_the_program_of_a_coroutine(
         await programs.wait_for_end()
 
 
+@pytest.mark.parametrize("transaction", [False, True], ids=["call", "transaction"])
+@pytest.mark.parametrize("stop", ["time limit", "cancellation"])
+@pytest.mark.parametrize("start", ["popen", "asyncio"])
+async def test_the_key_waits_for_the_end_of_the_program(
+    tmp_path, app, programs, monkeypatch, start, stop, transaction
+):
+    monkeypatch.setattr(stopping, "_RETURN_WITHIN", 1)
+    worker = async_application(f"sqlite:///{tmp_path}/shop.db")
+    started, was_running = [], []
+
+    @worker.task(transaction=transaction, time_limit=1 if stop == "time limit" else None)
+    async def convert(_name: str):
+        if start == "popen":
+            program = programs.start()
+        else:
+            program = await asyncio.create_subprocess_exec(*SLEEP)
+        started.append(program)
+        await asyncio.Event().wait()
+
+    @worker.task(transaction=False)
+    async def publish(_name: str):
+        was_running.append(is_running(started[0].pid))
+
+    async with working(worker), app:
+        message_id = defer(app, app.task(name="convert")(lambda _name: None), "a", key="video")
+        defer(app, app.task(name="publish")(lambda _name: None), "b", key="video")
+        await until(lambda: started)
+        if stop == "cancellation":
+            await Operations(app).cancel(message_id, actor="ann")
+        await until(lambda: was_running)
+        if start == "asyncio":
+            await started[0].wait()
+
+    assert was_running == [False]
+
+
 async def test_a_cancellation_kills_the_program_of_a_coroutine(app, programs):
     @app.task(transaction=False)
     async def convert(_name: str):

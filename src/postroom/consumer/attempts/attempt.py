@@ -116,6 +116,7 @@ class Attempts:
                     outcome = await self.calls.apply(attempt, attempt.registration)
             except BaseException as error:
                 attempt.error = error
+                await self._stopper.wait_for_programs(attempt)
                 outcome = await self.failures.classify(attempt, error)
 
             # 7. Conclude: apply the policy `ignore`, and report the outcome.

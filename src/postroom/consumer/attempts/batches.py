@@ -200,6 +200,7 @@ class Batches:
             clear_locals(failure)
             if isinstance(error, CancelledByRequest | TimeLimitError):
                 self._note_forced_end(batch.progress, error)
+                await self._stopper.wait_for_programs(batch.attempt)
         finally:
             self._running.end(batch.attempt)
             self._stopper.note_end(batch.attempt)

@@ -86,6 +86,15 @@ class HandlerStopper:
             self._forced.setdefault(attempt, attempt.started + self._running.time_limit(attempt))
             self._tell(attempt)
 
+    async def wait_for_programs(self, attempt: Attempt) -> None:
+        """Wait until the programs of a stopped handler have ended: its key must not continue."""
+        if attempt.forced is None or attempt.scope is None or is_cancelled():
+            return
+        # `_follow_up` kills them; the deadline is for one that the kernel cannot end.
+        deadline = time.monotonic() + 2 * _RETURN_WITHIN + self._running.tick
+        while programs_of(attempt.scope) and time.monotonic() < deadline:  # noqa: ASYNC110
+            await asyncio.sleep(0.05)
+
     def has_running_call(self) -> bool:
         """Return whether a handler without a transaction runs, or a thread that one has left."""
         attempts = (*self._running.attempts, *self._forced)
