@@ -1,13 +1,25 @@
 """Objects of a session on another engine are current in the next run, and stay readable."""
 
+import copy
 import gc
+import json
+import pickle
 import threading
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest
-from sqlalchemy import ForeignKey, create_engine, event, select
+import sqlmodel
+from sqlalchemy import ForeignKey, create_engine, event, select, update
 from sqlalchemy.ext.asyncio import AsyncSession, create_async_engine
-from sqlalchemy.orm import DeclarativeBase, Mapped, Session, load_only, mapped_column, relationship
+from sqlalchemy.orm import (
+    DeclarativeBase,
+    Mapped,
+    Session,
+    load_only,
+    mapped_column,
+    registry,
+    relationship,
+)
 from sqlalchemy.orm.exc import DetachedInstanceError
 
 from postroom._internal.combinations import warn_once
@@ -31,6 +43,16 @@ class Card(Model):
     id: Mapped[int] = mapped_column(primary_key=True)
     account_id: Mapped[int] = mapped_column(ForeignKey("account.id"))
     account: Mapped[Account] = relationship(back_populates="cards")
+
+
+class SqlModel(sqlmodel.SQLModel, registry=registry()):
+    pass
+
+
+class Balance(SqlModel, table=True):
+    __tablename__ = "account"
+    id: int = sqlmodel.Field(primary_key=True)
+    balance: int
 
 
 @pytest.fixture
@@ -96,6 +118,65 @@ def test_a_detached_object_has_its_last_values(engine, end):
         getattr(session, end)()
 
     assert values_of(account) == (150, [1, 9])
+
+
+READS = {
+    "model_dump": lambda row: row.model_dump(),
+    "json": lambda row: json.loads(row.model_dump_json()),
+    "vars": lambda row: {name: value for name, value in vars(row).items() if name[0] != "_"},
+    "pickle": lambda row: pickle.loads(pickle.dumps(row)).model_dump(),  # noqa: S301
+    "copy": lambda row: copy.copy(row).model_dump(),
+}
+
+
+@pytest.mark.parametrize("read", READS)
+def test_a_cached_row_has_its_values_without_a_read_of_an_attribute(engine, read):
+    with Session(engine) as session:
+        with UsedSessions():
+            row = session.get(Balance, 1)
+        for other_id in (2, 3):
+            with UsedSessions():
+                session.get(Balance, other_id)
+
+                assert READS[read](row) == {"id": 1, "balance": 100}
+
+
+USES = {
+    "attribute": lambda _session, row: row.balance,
+    "get": lambda session, _row: session.get(Balance, 1),
+    "query": lambda session, _row: session.scalars(select(Balance)).all(),
+    "refresh": lambda session, row: session.refresh(row),
+}
+
+
+@pytest.mark.parametrize("use", USES)
+def test_a_dump_has_current_values_once_the_row_is_used(engine, use):
+    with Session(engine) as session:
+        with UsedSessions():
+            row = session.get(Balance, 1)
+        deposit_and_add_card(engine)
+        with UsedSessions():
+            USES[use](session, row)
+
+            assert row.model_dump() == {"id": 1, "balance": 150}
+
+
+@pytest.mark.parametrize("model", [Account, Balance])
+@pytest.mark.parametrize(("change", "expected"), [("add", 151), ("reset", 100), ("bulk", 151)])
+def test_a_former_value_does_not_affect_a_write(engine, model, change, expected):
+    with Session(engine) as session:
+        with UsedSessions():
+            row = session.get(model, 1)
+        deposit_and_add_card(engine)
+        with UsedSessions():
+            if change == "bulk":
+                session.execute(update(model).values(balance=model.balance + 1))
+            else:
+                row.balance = row.balance + 1 if change == "add" else 100
+            in_session = row.balance
+            session.commit()
+
+        assert in_session == row.balance == expected
 
 
 def test_values_from_before_a_commit_do_not_come_back(engine):
