@@ -374,6 +374,19 @@ async def test_a_consumer_that_is_not_running_is_named(billing):
 
 
 @on("sqlite-embedded")
+async def test_a_paused_consumer_that_stays_subscribed_is_named(billing):
+    await billing.reject(billing.orders(2))
+    consumer, broker = billing.consumer(mode="broker"), billing.postroom.broker
+    await billing.operations.pause(CONSUMER, consumers=[consumer], actor="alice")
+
+    async with broker.subscribe([billing.topic], group=CONSUMER, prefetch=1):
+        end = await billing.replay(consumer, canary=1, clock=SteppingClock())
+
+    assert counts(end) == ("not_running", 0, 0, 0, 2)
+    assert "an operator has paused" in end.detail
+
+
+@on("sqlite-embedded")
 async def test_a_failure_of_the_next_version_stops_the_replay(billing):
     first, second, other = billing.orders(3, version=1)
     second = replace(second, version=2, type="refund")

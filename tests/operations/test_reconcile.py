@@ -3,7 +3,7 @@
 import re
 import sqlite3
 from contextlib import closing
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from datetime import UTC, datetime, timedelta
 
 import httpx
@@ -409,3 +409,17 @@ async def test_a_consumer_that_cannot_be_checked_has_no_gauge(shop):
 
     async with monitor.running():
         assert await until(measured_consumers) == [b"mail"]
+
+
+async def test_it_warns_that_a_paused_worker_may_hold_the_missing_messages(shop, monkeypatch):
+    broker = shop.app.broker
+    monkeypatch.setattr(type(broker), "features", replace(broker.features, counts_in_flight=False))
+    await shop.lose("a1")
+    await shop.operations.pause("billing", consumers=shop.consumers, actor="alice")
+
+    unsubscribed = await shop.report()
+    async with broker.subscribe(["order"], group="billing", prefetch=1):
+        subscribed = await shop.report()
+
+    assert "paused workers may hold" in str(subscribed.warnings)
+    assert "paused workers may hold" not in str(unsubscribed.warnings)

@@ -109,7 +109,11 @@ class LetterWatcher:
 
     async def not_running(self) -> str | None:
         """Check the group's consumers while messages wait: Redis may not count an idle one."""
-        waiting = {one.consumers for one in await self._source.queues() if one.ready}
+        queues = await self._source.queues()
+        is_subscribed = any(one.consumers for one in queues)
+        if is_subscribed and self._inbox.route in await self._inbox.abilities.pauses():
+            return await self._inbox.not_running()  # a paused consumer may stay subscribed
+        waiting = {one.consumers for one in queues if one.ready}
         return f"consumer {self._source.consumer} is not running" if waiting == {0} else None
 
     async def outcomes(self, refs: Sequence[MessageRef]) -> Mapping[MessageRef, ReplayResult]:

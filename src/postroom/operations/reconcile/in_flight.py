@@ -7,13 +7,14 @@ from dataclasses import dataclass
 from datetime import timedelta
 
 from postroom._internal.clock import to_micros
+from postroom.abilities.optional import Abilities
 from postroom.broker import ALL_TOPICS, BacklogReader, Broker, Keeper, QueueStatus
 from postroom.consumer import Consumer
 from postroom.errors import ListingUnavailable
 from postroom.observe.stalls import WATCH, read_stalls
 from postroom.operations.groups import queue_size
 from postroom.operations.reconcile.candidates import Candidates
-from postroom.store import Store
+from postroom.store import Store, inbox_route
 
 _POLL = 0.25
 _QUIET = 1.0
@@ -33,6 +34,8 @@ class InFlight:
     is_busy: bool = False
     """Whether candidates kept arriving, or a handler holds up deliveries that are not counted."""
     has_dead: bool = False
+    is_paused_in_place: bool = False
+    """Whether a worker that an operator has paused may hold deliveries that are not counted."""
 
 
 async def watch_backlog(
@@ -65,6 +68,9 @@ async def watch_backlog(
         if now - arrived_at >= quiet:
             stalls = {} if is_counted else await read_stalls(inbox, [consumer.name])
             backlog.is_busy = any(stalls.get(consumer.name, ()))
+            if not is_counted and any(queue.consumers for queue in queues):
+                pauses = await Abilities(inbox).pauses()
+                backlog.is_paused_in_place = inbox_route(consumer.name) in pauses
             return backlog
         if arrived_at - began >= _MAX_WAITS * quiet:
             backlog.is_busy = True

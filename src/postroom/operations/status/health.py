@@ -52,7 +52,8 @@ from postroom.store import Pause, inbox_route, route_title
 
 _NO_HANDLER = re.compile(rf"{NO_HANDLER}([^\s;]+)(?:;|$)")
 _PAUSE_DELAY = timedelta(minutes=1)
-"""The time in which a paused consumer should have left its broker."""
+"""The time in which a paused consumer should have left a broker that has no delivery limit."""
+_WITHOUT_DELIVERY_LIMIT = frozenset({"memory", "sqlite", "redis"})
 
 
 def find_problems(
@@ -112,7 +113,7 @@ def unconsumed_queues(status: Status, outbox: str | None) -> Iterator[StatusFind
 
 
 def _has_no_consumer(queue: QueueStatus, status: Status, outbox: str | None) -> bool:
-    """A consumer also unsubscribes while it is paused, as it is while its database is down."""
+    """A consumer may also unsubscribe while it is paused, as it is while its database is down."""
     name = consumer_of_group(outbox, queue.group)
     is_paused = any(
         inbox.name == name and (inbox.paused or inbox.operator_pause) for inbox in status.consumers
@@ -165,17 +166,20 @@ def _pause_findings(part: RouteStatus | ConsumerStatus, *arguments: str) -> Iter
 
 
 def _still_subscribed(
-    status: Status, broker: BrokerStatus, outbox: str | None
+    status: Status, broker: BrokerStatus, driver: str, outbox: str | None
 ) -> Iterator[StatusFinding]:
     """Find the processes that miss a pause and have no heartbeat, as in the mode `broker`."""
+    alive = {inbox.name for inbox in status.consumers if inbox.is_alive}
     for group in sorted({queue.group for queue in broker.queues or () if queue.consumers}):
+        if consumer_of_group(outbox, group) in alive and driver not in _WITHOUT_DELIVERY_LIMIT:
+            continue  # a paused worker keeps the messages that a return could bring near the limit
         if (pause := _pause_of(group, status, outbox)) and status.at - pause.since > _PAUSE_DELAY:
             yield StatusFinding(
                 code=ProblemCode.PAUSE_IGNORED,
                 about=f"group {group}",
                 problem="a process is still subscribed, although the consumer is paused",
-                fix="unless its handler is still running, it is older than 0.3 or cannot read "
-                "this database; see its log",
+                fix="unless its handler is still running, it is older than 0.3, or cannot read "
+                "this database or record its heartbeat there; see its log",
                 consumer=consumer_of_group(outbox, group),
             )
 
@@ -315,7 +319,7 @@ def _queue_problems(
     groups = [consumer.group for consumer in sources.consumers if consumer.broker == broker.name]
     for missing in missing_queues(driver, broker.queues, groups):
         yield with_code(ProblemCode.NO_SUBSCRIPTION, missing)
-    yield from _still_subscribed(status, broker, outbox)
+    yield from _still_subscribed(status, broker, driver.name, outbox)
     for queue in broker.queues:
         if _pause_of(queue.group, status, outbox):
             continue

@@ -102,6 +102,11 @@ class ConsumerStatus:
         """Whether a process is alive; on SQLite, a slow handler blocks its heartbeat."""
         return self.running > 0 or self.handling_since is not None or bool(self.attempts)
 
+    @property
+    def is_alive(self) -> bool:
+        """Like `has_worker`, but also in the mode `broker`, whose workers may have no lease."""
+        return self.has_worker or any(worker.is_alive for worker in self.workers)
+
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class BrokerStatus:
