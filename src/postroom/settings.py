@@ -22,6 +22,7 @@ from postroom._internal.settings_reader import (
     FLAG,
     GRACE,
     NAME,
+    NAMES,
     URL,
     Named,
     Reader,
@@ -107,11 +108,14 @@ class HealthOptions:
     """The longest acceptable wait of a due message in the outbox."""
     max_queue_age: timedelta = DEFAULT_LIMIT
     """The same in a broker's queue or an inbox, where consumers retry after a delay."""
+    accept_losses: tuple[str, ...] = ()
+    """Names or patterns of the topics whose gaps are not reported; `*` is any text."""
 
     def __post_init__(self) -> None:
         """Reject a negative or absurdly long duration."""
         convert_durations(self, "max_age", "max_queue_age")
         check_fields(self)
+        object.__setattr__(self, "accept_losses", tuple(self.accept_losses))
         check_span("health.max_age", self.max_age)
         check_span("health.max_queue_age", self.max_queue_age)
 
@@ -407,7 +411,7 @@ def _table() -> Table:
             "retention": Table({"keep_sent": FLAG, **table_of(Retention()).keys}, _retention),
             "limits": table_of(Limits()),
             "log": table_of(LogOptions()),
-            "health": table_of(HealthOptions()),
+            "health": table_of(HealthOptions(), accept_losses=NAMES),
             "webhooks": Tables(_endpoint_table()),
         },
         _settings,

@@ -1,4 +1,4 @@
-"""A broker deletes messages before a group has read them."""
+"""Gaps that need a closer look at a driver than the rows of `test_gap_table.py` can take."""
 
 import asyncio
 import logging
@@ -10,10 +10,10 @@ from unittest.mock import AsyncMock
 import pytest
 import redis
 from confluent_kafka import Consumer as KafkaConsumer
-from confluent_kafka import Producer, TopicPartition
+from confluent_kafka import TopicPartition
 from confluent_kafka.admin import AdminClient
 
-from postroom import Consumer, Message, Postroom, Source, ids
+from postroom import Consumer, Message, Postroom, Source
 from postroom.brokers.nats import NatsBroker
 from postroom.errors import StoreUnavailable
 from postroom.operations import Operations
@@ -83,7 +83,7 @@ class Shop:
 
     async def possible_losses(self, *, named=True):
         status = await Operations(self.app).status(*([self.consumer] if named else []))
-        return [gap.count for gap in status.gaps if not gap.is_certain]
+        return [gap.count for gap in status.gaps if gap.group == "billing" and not gap.is_certain]
 
     def loss_of(self, count):
         return [f"the broker deleted {counted(count, 'unread message')} of {self.topic}"]
@@ -173,38 +173,6 @@ async def streams(redis_url, client, prefix, partitions):
         yield shop
 
 
-async def check_gap_outlives_restarts(shop):
-    await shop.consume_one()
-    await shop.delete_all()
-    assert await shop.losses() == [], "that message was handled"
-
-    await shop.send(10)
-    await shop.delete_all()
-    assert await shop.losses() == await shop.losses(named=False) == shop.loss_of(10)
-    assert await shop.recorded() == [], "inspection writes nothing"
-
-    async with shop.running():
-        await shop.pass_one()
-        await until(shop.recorded)
-    await shop.consume_one()
-    assert await shop.losses() == await shop.losses(named=False) == shop.loss_of(10)
-
-
-@pytest.mark.soak_cases("store-first", "broker")
-@pytest.mark.parametrize("mode", ["direct", "store-first", "broker"])
-async def test_kafka_gap_outlives_restarts(kafka, mode):
-    kafka.declare(mode=mode)
-    await check_gap_outlives_restarts(kafka)
-
-
-async def test_nats_gap_outlives_restarts(nats):
-    await check_gap_outlives_restarts(nats)
-
-
-async def test_redis_gap_outlives_restarts(streams):
-    await check_gap_outlives_restarts(streams)
-
-
 @pytest.mark.soak
 async def test_kafka_commits_past_a_gap_only_after_it_is_recorded(kafka, monkeypatch):
     await kafka.consume_one()
@@ -221,16 +189,6 @@ async def test_kafka_commits_past_a_gap_only_after_it_is_recorded(kafka, monkeyp
 
     await kafka.consume_one()
     assert (await kafka.recorded(), await kafka.committed()) == ([10], 13)
-
-
-@pytest.mark.soak
-async def test_kafka_shows_the_gap_of_a_group_that_has_received_nothing(kafka):
-    async with kafka.running():
-        await until(lambda: _is(kafka.committed(), 0), within=10)
-    await kafka.send(10)
-    await kafka.delete_all()
-
-    assert await kafka.losses() == kafka.loss_of(10)
 
 
 async def _is(pending, expected):
@@ -250,53 +208,6 @@ async def test_kafka_history_before_a_new_group_is_no_gap(kafka, start):
         await until(lambda: _is(kafka.committed(), 13))
 
     assert await kafka.losses() == []
-
-
-@pytest.mark.soak
-async def test_kafka_transaction_markers_are_no_gap(kafka):
-    kafka.declare(source=Source(topics=[kafka.topic]), ids=ids.native)
-    producer = Producer({"bootstrap.servers": kafka.log.servers, "transactional.id": kafka.topic})
-    producer.init_transactions(30)
-    for end in ("commit", "abort", "commit", "abort"):
-        producer.begin_transaction()
-        producer.produce(kafka.topic, b"{}")
-        producer.flush(30)
-        getattr(producer, f"{end}_transaction")(30)
-    async with kafka.running():
-        await until(lambda: _is(kafka.committed(), 8), within=20)
-
-    await kafka.delete_all()
-    assert await kafka.losses() == []
-    await kafka.consume_one()
-    assert (len(kafka.handled), await kafka.losses()) == (3, [])
-
-
-async def test_kafka_offset_at_a_deleted_marker_is_no_certain_loss(kafka):
-    producer = Producer({"bootstrap.servers": kafka.log.servers, "transactional.id": kafka.topic})
-    producer.init_transactions(30)
-    producer.begin_transaction()
-    producer.produce(kafka.topic, b"{}")
-    producer.commit_transaction(30)
-    await kafka.commit(1)
-
-    async def is_marker_deleted():  # Kafka writes it after the commit has returned
-        await kafka.delete_all()
-        return await kafka.losses() or await kafka.possible_losses()
-
-    await until(is_marker_deleted)
-    assert (await kafka.losses(), await kafka.possible_losses()) == ([], [1])
-
-    async with kafka.running():
-        await until(kafka.recorded)
-    assert (await kafka.losses(), await kafka.possible_losses()) == ([], [1])
-
-
-async def test_kafka_first_record_is_no_marker(kafka):
-    await kafka.commit(0)
-    await kafka.send(1)
-    await kafka.delete_all()
-
-    assert await kafka.losses() == kafka.loss_of(1)
 
 
 async def test_kafka_offset_in_a_topic_that_may_be_unused_is_no_certain_loss(kafka):
@@ -371,26 +282,6 @@ async def test_nats_failing_key_stops_no_other(nats):
 @pytest.mark.parametrize("partitions", [2])
 async def test_redis_failing_key_stops_no_other(streams):
     await check_failing_key_stops_no_other(streams)
-
-
-async def test_nats_limit_before_the_first_start_is_a_gap(nats):
-    await nats.limit(5)
-    await nats.send(15)
-
-    assert await nats.losses() == nats.loss_of(10)
-
-
-async def test_nats_counts_the_messages_that_a_consumer_returned(nats):
-    nats.broker.report_gaps("billing", asyncio.Queue().put)
-    await nats.send(3, key="one")
-    async with nats.broker.subscribe([nats.topic], group="billing", prefetch=9) as deliveries:
-        for _ in range(3):
-            await anext(deliveries)
-    await nats.send(2)
-
-    await nats.delete_all()
-
-    assert await nats.losses() == nats.loss_of(5)
 
 
 @pytest.mark.parametrize(("acknowledged", "counts"), [(2, [5]), (10, [])])
@@ -530,55 +421,6 @@ async def test_nats_knows_the_pending_messages_of_a_filter(nats):
     await nats.send(1, topic=other)
 
     assert await nats.losses() == nats.loss_of(10)
-
-
-async def test_redis_trim_is_a_possible_gap_if_handled_entries_are_deleted(
-    redis_url, client, prefix
-):
-    shop = RedisShop(client(redis_url, delete_acked=True), "orders")
-    shop.url, shop.prefix = redis_url, prefix
-    async with opened(shop):
-        for _ in range(3):
-            await shop.send(10)
-            assert await shop.possible_losses() == []
-            async with shop.running():
-                await until(lambda: len(shop.handled) == shop.sent)
-        await shop.send(10)
-
-        await shop.delete_all()
-
-        assert await shop.possible_losses() == [10]
-        async with shop.running():
-            await until(shop.recorded)
-        assert (await shop.losses(), await shop.possible_losses()) == ([], [10])
-
-
-async def test_redis_trim_before_the_first_start_is_a_gap(streams):
-    await streams.send(10)
-    await streams.delete_all()
-
-    assert await streams.losses() == streams.loss_of(10)
-
-
-@pytest.mark.parametrize("partitions", [None])
-async def test_redis_gap_in_a_named_stream_and_a_reset(streams):
-    stream = f"{streams.prefix}-theirs"
-    streams.declare(source=Source(stream=stream, start="latest"))
-    streams.topic = stream
-    with redis.Redis.from_url(streams.url) as client:
-        for _ in range(4):
-            client.xadd(stream, {"payload": "{}"})
-        streams.consumer.introduce_to(streams.broker)
-        await streams.broker.apply_topology({"billing": []})
-        client.xtrim(stream, 0, approximate=False)
-        assert await streams.losses() == [], "those are from before its start"
-
-        for _ in range(5):
-            client.xadd(stream, {"payload": "{}"}, maxlen=2, approximate=False)
-        assert await streams.losses() == streams.loss_of(3)
-
-        client.xgroup_setid(stream, "billing", "$")
-        assert await streams.losses() == []
 
 
 @pytest.mark.soak

@@ -6,7 +6,7 @@ from datetime import UTC, datetime, timedelta
 import pytest
 
 from postroom import Consumer, Message, Postroom
-from postroom.abilities.gap_log import open_gaps
+from postroom.abilities.gap_log import RECORDED, open_gaps, write_gap
 from postroom.broker import Gap
 from postroom.brokers.memory import MemoryBroker
 from postroom.errors import StoreError
@@ -52,6 +52,20 @@ async def test_the_memory_broker_shows_what_it_has_lost():
     ]
 
 
+@pytest.mark.parametrize(
+    ("accept_losses", "is_reported"),
+    [("[]", True), ('["clicks"]', True), ('["clicks", "orders"]', False), ('["ord*"]', False)],
+)
+async def test_accepted_losses_are_not_reported_even_if_recorded(accept_losses, is_reported):
+    variables = {"POSTROOM_STORE": "memory:", "POSTROOM_HEALTH__ACCEPT_LOSSES": accept_losses}
+    async with Postroom(Settings.load(None, variables), broker=MemoryBroker()) as app:
+        await write_gap(app.store, RECORDED, gap(1, 11), actor="billing")
+
+        status = await Operations(app).status(max_age=timedelta(hours=1))
+
+    assert bool(status.problems) == bool(status.gaps) == is_reported
+
+
 async def test_a_role_without_the_audit_log_gets_the_grant_named(monkeypatch):
     async def deny(*_, **__):
         raise StoreError("permission denied")
@@ -74,7 +88,9 @@ async def test_a_role_without_the_audit_log_gets_the_grant_named(monkeypatch):
         stop.set()
         await running
         status = await Operations(app).status()
+        report = await Operations(app).checks()
 
+    assert [note for note in report.notes if "were not checked" in note.problem]
     assert [event for event in events if "postroom_audit" in getattr(event, "cure", "")]
     assert [notice.code for notice in status.warnings] == ["gaps_not_checked"]
     assert not status.problems

@@ -105,6 +105,10 @@ def _texts(value: object) -> tuple[str, ...]:
     raise ValueError
 
 
+def _texts_or_none(value: object) -> tuple[str, ...]:
+    return () if value == [] else _texts(value)
+
+
 def _duration(value: object) -> timedelta:
     return duration(_text(value))
 
@@ -147,6 +151,7 @@ _SIZES = dict.fromkeys(("", "b", "byte", "bytes"), 1) | {
 GRACE = Kind(wanted="a duration", example='"25s"', read=_duration)
 URL = Kind(wanted="a URL", example='"sqlite:///postroom.db"', read=_text, secret=True)
 NAME = Kind(wanted="a name", example='"orders"', read=_text)
+NAMES = Kind(wanted="a list of names", example='["clicks"]', read=_texts_or_none, toml=True)
 FLAG = Kind(wanted="true or false", example="true", read=flag, toml=True)
 COUNT = Kind(wanted="a positive integer", example="500", read=_count, toml=True)
 BYTES = Kind(wanted="a number of bytes", example='"8MiB"', read=_bytes)

@@ -6,16 +6,33 @@ record it, and clearing one range leaves every later one open.
 
 import json
 from collections import defaultdict
-from collections.abc import Iterable
+from collections.abc import Collection, Iterable
 from contextlib import suppress
 from dataclasses import asdict, replace
 
+from postroom._internal.patterns import matches_glob
 from postroom.abilities.audit_reader import AuditReader
 from postroom.broker import Gap
 from postroom.store import AuditWriter, Store
 
 RECORDED, CLEARED = "gap", "clear-gap"
 """The actions of the audit records."""
+
+NOT_CHECKED_WARNING = "group %s can miss a loss, because its gaps are not checked: %s"
+"""What a driver logs if a subscription cannot look for gaps."""
+
+UncheckedGaps = dict[tuple[str, str], str]
+"""By group and topic, why a broker could not look for gaps."""
+
+
+def unchecked_gaps(broker: object) -> UncheckedGaps:
+    """Return the checks that were refused or skipped when the broker last listed its queues."""
+    return dict(getattr(broker, "_unchecked_gaps", {}))
+
+
+def is_accepted(topic: str, accept_losses: Collection[str]) -> bool:
+    """Return whether the losses of a gap's topic are accepted; on NATS, it may list several."""
+    return all(matches_glob(accept_losses, name) for name in topic.split(", "))
 
 
 async def write_gap(store: AuditWriter, action: str, gap: Gap, *, actor: str) -> None:

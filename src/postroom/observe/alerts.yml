@@ -198,6 +198,16 @@ groups:
           command: postroom status
           runbook: guides/runbook.md#postroommessageslost
 
+      - alert: PostroomPossibleGap
+        expr: max by (outbox, consumer) (postroom_problems{code="possible_gap"})
+        for: 3m
+        labels:
+          severity: warning
+        annotations:
+          summary: "The broker may have deleted messages before consumer {{ $labels.consumer }} had read them"
+          command: postroom status
+          runbook: guides/runbook.md#postroompossiblegap
+
       - alert: PostroomDatabaseUnsafe
         expr: max by (outbox, consumer) (postroom_problems{code="database_unsafe"})
         for: 1m

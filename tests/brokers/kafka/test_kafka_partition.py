@@ -1,5 +1,6 @@
 """What a partition knows: the position over everything that is done, order, and holding back."""
 
+import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
@@ -8,6 +9,8 @@ from postroom.brokers.kafka.partition import (
     commit_metadata,
     delivered_below,
     is_stale_commit,
+    parse_markers,
+    parse_reserve,
 )
 from tests.brokers.kafka.fixtures import partition, record
 
@@ -115,3 +118,12 @@ def test_an_offset_outlives_its_topic_only_where_both_ids_are_known() -> None:
     ):
         assert not is_stale_commit(text, "new")
     assert not is_stale_commit(commit_metadata(7, "old"), "")
+
+
+@pytest.mark.parametrize("reserve", [0, 7, 100])
+@pytest.mark.parametrize("has_markers", [None, False, True])
+def test_a_commit_notes_markers_in_digits_that_every_release_reads(reserve, has_markers):
+    metadata = commit_metadata(reserve, "id", has_markers=has_markers)
+
+    assert (parse_reserve(metadata), parse_markers(metadata)) == (reserve, has_markers)
+    assert int(metadata.removeprefix("postroom:2:id:")) == reserve

@@ -26,6 +26,7 @@ from postroom._internal.clock import check_span, span, to_micros
 from postroom._internal.store_clock import store_now
 from postroom._internal.tasks import timeout_after
 from postroom.abilities.external import Published
+from postroom.abilities.gap_log import UncheckedGaps
 from postroom.broker import (
     ALL_TOPICS,
     APPLY,
@@ -53,7 +54,14 @@ from postroom.brokers.kafka.errors import describe, error_of
 from postroom.brokers.kafka.lag import Deleted, read_backlog, read_lag
 from postroom.brokers.kafka.mapping import Record, check_fields, dead_letter
 from postroom.brokers.kafka.offsets import PartitionId, gap_of
-from postroom.brokers.kafka.partition import Partition, Received, is_stale_commit
+from postroom.brokers.kafka.partition import (
+    Partition,
+    Received,
+    has_only_messages,
+    is_from_relay,
+    is_stale_commit,
+    parse_markers,
+)
 from postroom.brokers.kafka.partitioner_check import PartitionerCheck
 from postroom.brokers.kafka.partitioners import not_compared
 from postroom.brokers.kafka.publisher import Deadline, Publisher
@@ -73,6 +81,7 @@ Arguments = TypeVarTuple("Arguments")
 _log = logging.getLogger("postroom.kafka")
 _CHECK_INTERVAL = 5.0
 """Seconds between checks whether a subscription's topics were created or deleted."""
+_OFFSETS_REFUSED = "no permission to read its offsets; grant Read on the group and its topics"
 _READER_GROUP = "postroom-verify"
 """The client needs a group name even to read without joining one."""
 
@@ -167,6 +176,7 @@ class KafkaBroker:
         self._dead_letters: DeadLetterWriter | None = None
         self._subscriptions: set[Subscription] = set()
         self._gap_recorders: dict[str, Callable[[Gap], Awaitable[None]]] = {}
+        self._unchecked_gaps: UncheckedGaps = {}
         self._declared: set[str] = set()
         """Topics that the option `declare` has created or found."""
         self._first_ids: dict[tuple[str, str], str | None] = {}
@@ -430,11 +440,20 @@ class KafkaBroker:
 
     async def _backlog(self, group: str, topics: Sequence[str]) -> Sequence[QueueStatus]:
         config, dead = self._consumer_config(group, prefetch=1), self._names.dead(group)
-        partitions = await self._readable([*topics, dead]) if topics else None
+        readable, errors = await self._describe([*topics, dead] if topics else ())
+        partitions = {name: readable[name].partitions for name in readable} if topics else None
         starts = await self._expected_start(group, topics)
-        queues, deleted = await asyncio.to_thread(
+        backlog = await asyncio.to_thread(
             read_backlog, config, group, partitions, dead, starts=starts, timeout=self._timeout
         )
+        for key in [key for key in self._unchecked_gaps if key[0] == group]:
+            del self._unchecked_gaps[key]
+        for topic in topics or ["its topics"]:
+            if topic in errors and not is_missing(errors[topic]):
+                self._unchecked_gaps[group, topic] = errors[topic].reason
+            elif backlog is None:
+                self._unchecked_gaps[group, topic] = _OFFSETS_REFUSED
+        queues, deleted = backlog or ([], [])
         # A group keeps its offsets in a topic whose handler was removed.
         is_subscribed = bool(topics) or sum(queue.topic != ALL_TOPICS for queue in queues) == 1
         gaps = await self._gaps(group, deleted, is_subscribed=is_subscribed) if deleted else ()
@@ -447,18 +466,30 @@ class KafkaBroker:
         self, group: str, deleted: Sequence[Deleted], *, is_subscribed: bool
     ) -> list[Gap]:
         """Return the gaps, except those behind a commit for an earlier topic of the same name."""
-        topics, _ = await self._describe({key[0] for key, _, _ in deleted})
-        return [
-            gap_of(group, key, topic.id, offsets, is_subscribed=is_subscribed)
-            for key, offsets, metadata in deleted
-            if (topic := topics.get(key[0])) and not is_stale_commit(metadata, topic.id)
-        ]
+        topics, errors = await self._describe({key[0] for key, _, _ in deleted})
+        has_source = self._names.sources.of(group) != Source()
+        gaps = []
+        for key, offsets, metadata in deleted:
+            topic = topics.get(key[0])
+            if topic is None:
+                self._unchecked_gaps[group, key[0]] = errors[key[0]].reason
+            elif not is_stale_commit(metadata, topic.id):
+                is_certain = is_subscribed and has_only_messages(
+                    has_markers=parse_markers(metadata),
+                    is_from_relay=is_from_relay(metadata, offsets.start, has_source=has_source),
+                )
+                gaps.append(gap_of(group, key, topic.id, offsets, is_certain=is_certain))
+        return gaps
 
     async def _record_gap(
-        self, group: str, key: PartitionId, topic_id: str, offsets: range
+        self, group: str, partition: Partition, topic_id: str, offsets: range
     ) -> None:
         if (record := self._gap_recorders.get(group)) is not None:
-            await record(gap_of(group, key, topic_id, offsets))
+            key = partition.topic, partition.number
+            is_certain = has_only_messages(
+                has_markers=partition.has_markers, is_from_relay=partition.is_from_relay
+            )
+            await record(gap_of(group, key, topic_id, offsets, is_certain=is_certain))
 
     async def _readable(self, names: Sequence[str]) -> dict[str, int]:
         """Return the number of partitions of each topic that exists and may be read."""

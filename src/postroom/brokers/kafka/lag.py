@@ -60,7 +60,7 @@ def read_backlog(
     *,
     starts: Mapping[PartitionId, int],
     timeout: float,
-) -> tuple[list[QueueStatus], list[Deleted]]:
+) -> tuple[list[QueueStatus], list[Deleted]] | None:
     """Like `read_lag`, by topic; without `partitions`, for the topics with a committed offset."""
     queues = []
     deleted = []
@@ -88,7 +88,8 @@ def read_backlog(
                 oldest_at=min(filter(None, map(times.get, keys)), default=None),
             )
             queues += [queue] if count or not is_dead else []
-    return queues, deleted
+        return queues, deleted
+    return None  # `_reading` suppresses a denied read
 
 
 class _Reader:

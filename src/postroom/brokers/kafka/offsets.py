@@ -72,10 +72,8 @@ def retained_offsets(
     return {key: range(first[key], end[key]) for key in keys}
 
 
-def gap_of(
-    group: str, key: PartitionId, topic_id: str, offsets: range, *, is_subscribed: bool = True
-) -> Gap:
-    """Return the gap of deleted offsets; `is_subscribed` if the group is known to read them."""
+def gap_of(group: str, key: PartitionId, topic_id: str, offsets: range, *, is_certain: bool) -> Gap:
+    """Return the gap of deleted offsets; `is_certain` if they are messages that the group reads."""
     topic, number = key
     log = f"partition {number} of {topic} (id {topic_id})"
     # Most clients commit the offset after a transaction's last record, which is its marker.
@@ -86,7 +84,7 @@ def gap_of(
         log=log,
         start=offsets.start,
         end=offsets.stop,
-        is_certain=is_subscribed and not may_be_marker,
+        is_certain=is_certain and not may_be_marker,
     )
 
 

@@ -3,13 +3,17 @@
 import heapq
 import re
 from collections import OrderedDict
+from collections.abc import Mapping
 from dataclasses import dataclass, field
 
 from postroom.brokers.kafka.mapping import Headers
 from postroom.message import Message
 
-_METADATA = re.compile(r"postroom:(?:1|2:(?P<topic>[^:]*)):(?P<reserve>\d+)")
+_METADATA = re.compile(r"postroom:(?:1|2:(?P<topic>[^:]*)):(?P<zeros>0{0,2})(?P<reserve>\d+)")
 """The metadata of a committed offset. Version 1 had no topic id."""
+_MARKERS_BY_ZEROS: Mapping[str, bool | None] = {"": None, "0": False, "00": True}
+"""Zeros before the reserve store `Partition.has_markers`, in a form that every release reads."""
+_ZEROS_BY_MARKERS = {has_markers: zeros for zeros, has_markers in _MARKERS_BY_ZEROS.items()}
 
 
 @dataclass(slots=True)
@@ -49,6 +53,11 @@ class Partition:
     """Records below this offset may have been delivered before, to any consumer."""
     ahead: int
     """How many records each commit reserves ahead of delivery."""
+    has_markers: bool | None = None
+    """Whether the group has found offsets without a message, as transactions and compaction
+    leave them; None until it has found one, or has read records of another team's topic."""
+    is_from_relay: bool = True
+    """See `is_from_relay`."""
     lost: bool = False
     revoking: bool = False
     """Whether it is being revoked, so that no more records are delivered."""
@@ -115,6 +124,8 @@ class Partition:
             is_marker = len(offsets) == 1 and offsets.stop < log_start
             if offsets.start < log_start and not is_marker:
                 deleted.append(range(offsets.start, min(offsets.stop, log_start)))
+            if offsets.stop > log_start:
+                self.has_markers = True
         self.skipped.clear()
         self.unrecorded += deleted
         return deleted
@@ -256,9 +267,25 @@ class Partition:
             heapq.heappush(self._free, record.offset)
 
 
-def commit_metadata(reserve: int, topic_id: str) -> str:
+def commit_metadata(reserve: int, topic_id: str, *, has_markers: bool | None = None) -> str:
     """Return the metadata to commit with an offset."""
-    return f"postroom:2:{topic_id}:{reserve}"
+    return f"postroom:2:{topic_id}:{_ZEROS_BY_MARKERS[has_markers]}{reserve}"
+
+
+def parse_markers(text: str | None) -> bool | None:
+    """Return the `Partition.has_markers` in commit metadata."""
+    found = _METADATA.fullmatch(text or "")
+    return None if found is None else _MARKERS_BY_ZEROS[found["zeros"]]
+
+
+def is_from_relay(text: str | None, committed: int, *, has_source: bool) -> bool:
+    """Return whether a topic is taken for Postroom's own: no other program has read it."""
+    return not has_source and (committed <= 0 or parse_reserve(text) is not None)
+
+
+def has_only_messages(*, has_markers: bool | None, is_from_relay: bool) -> bool:
+    """Return whether each offset of a partition is a message; a relay uses no transactions."""
+    return is_from_relay if has_markers is None else not has_markers
 
 
 def delivered_below(text: str | None, committed: int, prefetch: int) -> int:

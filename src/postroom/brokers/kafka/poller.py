@@ -32,7 +32,9 @@ from postroom.brokers.kafka.partition import (
     Received,
     commit_metadata,
     delivered_below,
+    is_from_relay,
     is_stale_commit,
+    parse_markers,
     parse_reserve,
 )
 from postroom.brokers.kafka.start import commit_start
@@ -125,6 +127,8 @@ class Poller:
         """How often partitions were taken away."""
         self.polled = time.monotonic()
         """The monotonic time of the last poll."""
+        self._revoked: set[PartitionKey] = set()
+        """The partitions that were ever taken away; the client keeps its positions in them."""
         self._state = ConnectionState()
         self._config = {**config, "error_cb": self._on_error, "on_commit": self._on_commit}
         self._topics = topics
@@ -260,14 +264,19 @@ class Poller:
         with suppress(KafkaException):
             positions = consumer.position([TopicPartition(*key) for key in partitions])
             for position in positions:
-                partition = partitions[position.topic, position.partition]
+                key = position.topic, position.partition
+                partition = partitions[key]
                 # Until a record arrives, the position may be left from an earlier assignment.
                 has_records = partition.arrived > (partition.start or 0)
-                if has_records or (is_idle and position.offset == partition.arrived + 1):
+                is_current = has_records or key not in self._revoked
+                if is_current or (is_idle and position.offset == partition.arrived + 1):
                     with self.lock:
                         partition.skip_to(position.offset)
                 if is_idle or partition.skipped:
                     self._find_deleted(consumer, partition, is_idle=is_idle)
+                # The records after a gap do not show what it held.
+                if has_records and not (partition.is_from_relay or partition.unrecorded):
+                    partition.has_markers = bool(partition.has_markers)
 
     def _find_deleted(self, consumer: Consumer, partition: Partition, *, is_idle: bool) -> None:
         key = partition.topic, partition.number
@@ -336,12 +345,12 @@ class Poller:
                 consumer.commit(offsets=self._offsets(commits), asynchronous=False)
 
     def _offsets(self, commits: Mapping[PartitionKey, tuple[int, int]]) -> list[TopicPartition]:
-        return [
-            TopicPartition(
-                topic, number, position, metadata=commit_metadata(reserve, self._topics[topic])
-            )
-            for (topic, number), (position, reserve) in commits.items()
-        ]
+        offsets = []
+        for (topic, number), (position, reserve) in commits.items():
+            has_markers = self.partitions[topic, number].has_markers
+            metadata = commit_metadata(reserve, self._topics[topic], has_markers=has_markers)
+            offsets.append(TopicPartition(topic, number, position, metadata=metadata))
+        return offsets
 
     # Rebalances
 
@@ -379,6 +388,10 @@ class Poller:
                     if start is None
                     else delivered_below(one.metadata, start, self._prefetch),
                     ahead=self._ahead,
+                    has_markers=None if is_stale else parse_markers(one.metadata),
+                    is_from_relay=is_from_relay(
+                        one.metadata, start or 0, has_source=self._has_source
+                    ),
                 )
                 if start is None:
                     # Commit it at once, because only a group with an offset can show a gap.
@@ -418,6 +431,7 @@ class Poller:
         with self.lock:
             self.losses += 1
             for partition_key in partition_keys:
+                self._revoked.add(partition_key)
                 partition = self.partitions.pop(partition_key, None)
                 if partition is not None:
                     partition.lost = True

@@ -30,7 +30,7 @@ _RECORD_TIMEOUT = 1.0
 """Seconds to wait, before leaving, for a gap that is being recorded."""
 
 DeadLetterCallback = Callable[[Partition, Received, str], Awaitable[None]]
-GapCallback = Callable[[PartitionKey, str, range], Awaitable[None]]
+GapCallback = Callable[[Partition, str, range], Awaitable[None]]
 """Takes a partition, the id of its topic, and the deleted offsets."""
 Probe = Callable[[], Awaitable[None]]
 
@@ -221,9 +221,8 @@ class Subscription(AsyncIterator["KafkaDelivery"]):
             task.add_done_callback(self._recording.discard)
 
     async def _record(self, partition: Partition, offsets: range) -> None:
-        key = partition.topic, partition.number
         try:
-            await self._record_gap(key, self.topics[partition.topic].id, offsets)
+            await self._record_gap(partition, self.topics[partition.topic].id, offsets)
         except Exception as error:  # noqa: BLE001 - it would be lost with this task
             self.fail(f"recording a gap failed: {error!r}")
             return

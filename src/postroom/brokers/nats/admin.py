@@ -7,6 +7,7 @@ from dataclasses import replace
 from datetime import datetime
 from typing import Any, NamedTuple
 
+from postroom.abilities.gap_log import UncheckedGaps
 from postroom.broker import ALL_TOPICS, DeadLetter, QueueStatus
 from postroom.brokers.client import selection, take
 from postroom.brokers.nats import mapping
@@ -61,22 +62,25 @@ class Admin:
         self._names = names
         self._connect = connect
 
-    async def queues(self) -> list[QueueStatus]:
+    async def queues(self, unchecked: UncheckedGaps) -> list[QueueStatus]:
         """Return the queue status of each group, with all its topics counted together."""
         api = await self._connect()
         dead = await self._dead_counts(api)
         found: dict[str, list[QueueStatus]] = {}
+        consumers: dict[str, list[Mapping[str, Any]]] = {}
         for info in filter(self._names.is_ours, await api.consumers(self._names.stream)):
             group = self._names.group(str(info["name"]))
             status = await self.status(
                 api, group, info, dead.get(self._names.dead_subject(group), 0)
             )
             found.setdefault(group, []).append(status)
+            consumers.setdefault(group, []).append(info)
         stream = await api.stream(self._names.stream)
         queues = []
         for group, statuses in found.items():
             parts = self._names.split(self._names.partitions_in(stream, group))
-            queue = replace(total(statuses), gaps=await current_gaps(api, parts, group))
+            gaps = await current_gaps(api, parts, group, consumers[group], unchecked)
+            queue = replace(total(statuses), gaps=gaps)
             queues.append(await self._with_members(stream, queue))
         return queues
 

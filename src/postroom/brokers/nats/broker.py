@@ -20,6 +20,7 @@ from itertools import count, starmap
 from typing import Any, TypeVar
 from uuid import uuid4
 
+from postroom.abilities.gap_log import UncheckedGaps
 from postroom.broker import (
     BrokerFeatures,
     DeadLetter,
@@ -173,6 +174,7 @@ class NatsBroker:
         """JetStream updates a stream as a whole, so concurrent updates would lose subjects."""
         self._sources = StreamSources()
         self._gap_recorders: dict[str, Callable[[Gap], Awaitable[None]]] = {}
+        self._unchecked_gaps: UncheckedGaps = {}
         self._publishes = False
         self._has_destinations = False
         self._named_stream = lru_cache(maxsize=1024)(NamedStream)
@@ -541,15 +543,19 @@ class NatsBroker:
 
         JetStream counts messages that wait for a retry as in flight (`out`).
         """
-        own = await self._if_permitted(self._admin.queues())
+        unchecked: UncheckedGaps = {}
+        own = await self._if_permitted(self._admin.queues(unchecked))
         queues = [queue for queue in own if not self._sources.of(queue.group).stream]
         api = await self._consuming().api()
         for foreign in self._foreign_groups():
             consumer = await foreign.consumer(api)
             if consumer is not None:
                 queue = await self._admin.status(api, foreign.group, consumer)
-                gaps = await current_gaps(api, [foreign.names], foreign.group)
+                gaps = await current_gaps(
+                    api, [foreign.names], foreign.group, [consumer], unchecked
+                )
                 queues.append(replace(queue, gaps=gaps))
+        self._unchecked_gaps = unchecked
         return queues
 
     async def dead_letters(

@@ -7,25 +7,42 @@ Redeliveries count as delivered, which makes each count a lower bound.
 
 import asyncio
 import json
-from collections.abc import AsyncIterator, Awaitable, Callable, Collection, Mapping, Sequence
-from contextlib import asynccontextmanager, suppress
-from dataclasses import asdict, dataclass, fields, replace
+import logging
+from collections.abc import (
+    AsyncIterator,
+    Awaitable,
+    Callable,
+    Collection,
+    Iterator,
+    Mapping,
+    Sequence,
+)
+from contextlib import asynccontextmanager, contextmanager, suppress
+from dataclasses import asdict, dataclass, field, fields, replace
+from datetime import datetime
 from hashlib import sha256
 from typing import Any, Self
 
 from postroom._internal.tasks import cancel_until_done, timeout_after
+from postroom.abilities.gap_log import NOT_CHECKED_WARNING, UncheckedGaps
 from postroom.broker import Gap
 from postroom.brokers.client import StorageFull
 from postroom.brokers.nats.connection import NotPermitted
 from postroom.brokers.nats.failures import ApiFactory
-from postroom.brokers.nats.jetstream import JetStream, any_covers
+from postroom.brokers.nats.jetstream import JetStream, StoredMessage, any_covers, moment
 from postroom.brokers.nats.topology import Names, filters, stored_subjects
 from postroom.errors import BrokerUnavailable, TopologyMissing
 
 Info = Mapping[str, Any]
+_log = logging.getLogger(__name__)
 _CHECK_INTERVAL = 5.0
 _LEAVE_TIMEOUT = 1.0
 """Seconds between two checks, and for the last one."""
+_COMPACTED = "the stream keeps only the last message of each subject"
+_NO_CHECKPOINT = (
+    "no worker has stored a checkpoint; it needs the stream {names.attempts}, and permission to "
+    "publish to {subject} and $JS.API.STREAM.INFO.{names.consumed_stream}"
+)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -47,14 +64,22 @@ class Checkpoint:
     """Those of the unacknowledged messages that a consumer returned when it left."""
     removed_letters: int = 0
     """See `GroupState`; 0 if their replays may lie beyond `position`."""
+    stored_at: datetime | None = field(default=None, compare=False)
+    """The server's time of its message; not part of the payload."""
+
+    def encode(self) -> bytes:
+        """Return the payload of its message."""
+        values = asdict(self)
+        del values["stored_at"]
+        return json.dumps(values).encode()
 
     @classmethod
-    def parse(cls, data: bytes) -> Self | None:
+    def parse(cls, stored: StoredMessage) -> Self | None:
         """Return None for a record that another program wrote."""
         with suppress(ValueError, TypeError, KeyError):
-            values = json.loads(data)
-            names = [field.name for field in fields(cls) if field.type is int]
-            return cls(consumers=values["consumers"], **{name: int(values[name]) for name in names})
+            values = json.loads(stored.data)
+            counts = {each.name: int(values[each.name]) for each in fields(cls) if each.type is int}
+            return cls(consumers=values["consumers"], stored_at=stored.at, **counts)
         return None
 
 
@@ -71,37 +96,74 @@ class GroupState:
 
     def gaps(self, earlier: Checkpoint | None, *, is_reading: bool) -> list[Gap]:
         """Return the losses since the checkpoint; `is_reading` if a consumer has been running."""
-        config = self.stream["config"]
         if self._is_compacted:
             return []
         if earlier is None or not self._follows(earlier):
-            gap = self._gap(max(self._delivered), self._deleted)
-            gap = replace(gap, is_certain=gap.count > self._other_replays(0))
-            return [gap] if self._receives_everything and gap.count > 0 else []
+            return self._undelivered(is_reading=is_reading)
         delivered = self._deliveries - earlier.deliveries
         position = earlier.position
         end = min(self._deleted, max(self._deleted, min(self._delivered)) - delivered)
-        # With other retentions, the first sequence moves with the acknowledgements of all groups.
-        has_limits = config.get("retention") == "limits"
-        gaps = self._unacknowledged(earlier, is_reading=is_reading) if has_limits else []
+        gaps = self._unacknowledged(earlier, is_reading=is_reading)
+        if is_reading and self._deletes_acknowledged:
+            gaps = [gap for gap in gaps if gap.is_certain]
         replays = self._other_replays(earlier.removed_letters)
         if self._receives_everything and end - position > replays:
             gaps.append(self._gap(position, end))
-        elif has_limits:
+        else:
             # Only the messages that the server counted as pending are known to be the group's.
             undelivered = earlier.pending - delivered
             remaining = 0 if self._deleted >= earlier.last else self._total("num_pending")
             gaps.append(self._gap(position, min(position + undelivered - remaining, end)))
             if not is_reading or 0 < undelivered <= remaining:
                 gaps.append(self._gap(position, end, is_certain=False))
-        return [gap for gap in gaps if gap.count > 0]
+        may_be_lost = self._may_have_reached_limit(earlier)
+        return [gap for gap in gaps if gap.count > 0 and (gap.is_certain or may_be_lost)]
+
+    def why_unchecked(self, earlier: Checkpoint | None) -> str | None:
+        """Return why `gaps` can miss a loss."""
+        if self._is_compacted:
+            return _COMPACTED
+        if earlier is None and self._deleted and self._deliveries:
+            subject = self.names.checkpoint(self.group)
+            return _NO_CHECKPOINT.format(names=self.names, subject=subject)
+        return None
+
+    def _undelivered(self, *, is_reading: bool) -> list[Gap]:
+        """Return what was deleted after the last delivery, for a group without a checkpoint."""
+        gap = self._gap(max(self._delivered), self._deleted)
+        if gap.count <= 0:
+            return []
+        if self._receives_everything:
+            return [replace(gap, is_certain=gap.count > self._other_replays(0))]
+        may_be_lost = not is_reading and self._may_have_reached_limit(None)
+        return [replace(gap, is_certain=False)] if may_be_lost else []
+
+    def _may_have_reached_limit(self, earlier: Checkpoint | None) -> bool:
+        """Return False if acknowledgements, also those of other groups, explain the deletions."""
+        if not self._deletes_acknowledged:
+            return True
+        config, state = self.stream["config"], self.stream["state"]
+        now = self.now
+        since = (earlier and earlier.stored_at) or moment(self.stream["created"])
+        age = now - since
+        if earlier is not None and (earlier.pending or earlier.unacknowledged):
+            # Its backlog is older than the checkpoint, and at risk from half the age limit on.
+            oldest_at = moment(state["first_ts"]) if state["messages"] else now
+            age = max(age, 2 * (now - oldest_at))
+        later_messages = state["last_seq"] - (earlier.ack_floor if earlier else 0)
+        usage = {"max_age": age.total_seconds() * 1e9, "max_msgs_per_subject": later_messages}
+        if config.get("discard") == "old":
+            usage |= {"max_msgs": later_messages, "max_bytes": 2 * state["bytes"]}
+        return any(0 < config.get(limit, 0) < used for limit, used in usage.items())
 
     def deleted_among(self, returned: Collection[int]) -> list[Gap]:
         """Return the loss of those messages that the stream deleted while a consumer held them."""
         lost = [sequence for sequence in returned if sequence <= self._deleted]
-        if not lost or self._is_compacted or self.stream["config"].get("retention") != "limits":
+        if not lost or self._is_compacted:
             return []
-        return [self._gap(max(lost) - len(lost), max(lost))]
+        # Otherwise a peer may have received and acknowledged them.
+        is_certain = not self._deletes_acknowledged
+        return [self._gap(max(lost) - len(lost), max(lost), is_certain=is_certain)]
 
     def _unacknowledged(self, earlier: Checkpoint, *, is_reading: bool) -> list[Gap]:
         """Return the messages that were deleted after their delivery, perhaps without an ack.
@@ -138,9 +200,19 @@ class GroupState:
         )
 
     @property
+    def now(self) -> datetime:
+        """The server's time."""
+        return moment(self.stream.get("ts") or self.stream["state"]["last_ts"])
+
+    @property
     def has_reader(self) -> bool:
         """Whether a pull request is waiting for messages."""
         return self._total("num_waiting") > 0
+
+    @property
+    def is_overtaken(self) -> bool:
+        """Whether the deletions have passed the last delivery."""
+        return self._deleted > max(self._delivered)
 
     def _ack_floor(self, earlier: Checkpoint | None, position: int) -> int:
         waiting = (consumer for consumer in self.consumers if consumer["num_ack_pending"])
@@ -165,6 +237,11 @@ class GroupState:
         return bool(self.stream["config"].get("max_msgs_per_subject") == 1)
 
     @property
+    def _deletes_acknowledged(self) -> bool:
+        """True for the retentions `workqueue` and `interest`."""
+        return bool(self.stream["config"].get("retention") != "limits")
+
+    @property
     def _deleted(self) -> int:
         """The sequence up to which all messages are deleted."""
         return max(int(self.stream["state"]["first_seq"]) - 1, 0)
@@ -178,13 +255,8 @@ class GroupState:
         return sum(int(consumer["delivered"]["consumer_seq"]) for consumer in self.consumers)
 
     @property
-    def _topics(self) -> list[str]:
-        subjects = (subject for info in self.consumers for subject in filters(info["config"]))
-        return sorted(self.names.topics_in(subjects))
-
-    @property
     def _receives_everything(self) -> bool:
-        topics = self._topics
+        topics = _topics(self.names, self.consumers)
         stored = self.names.topics_in(stored_subjects(self.stream["config"]))
         return all(any_covers(topics, subject) for subject in stored)
 
@@ -195,10 +267,9 @@ class GroupState:
 
     def _gap(self, after: int, last: int, *, is_certain: bool = True) -> Gap:
         stream = self.names.consumed_stream
-        topics = self._topics
         return Gap(
             group=self.group,
-            topic=stream if topics in ([], [">"]) else ", ".join(topics),
+            topic=_topic_of(self.names, self.consumers),
             log=f"stream {stream} (created {self.stream['created']})",
             start=after + 1,
             end=last + 1,
@@ -206,37 +277,69 @@ class GroupState:
         )
 
 
+def _topics(names: Names, consumers: Sequence[Info]) -> list[str]:
+    subjects = (subject for info in consumers for subject in filters(info["config"]))
+    return sorted(names.topics_in(subjects))
+
+
+def _topic_of(names: Names, consumers: Sequence[Info]) -> str:
+    """Return the `Gap.topic` of a group with these consumers."""
+    topics = _topics(names, consumers)
+    return names.consumed_stream if topics in ([], [">"]) else ", ".join(topics)
+
+
 async def read_checkpoint(api: JetStream, names: Names, group: str) -> Checkpoint | None:
     """Return the group's checkpoint. Read it before the state that it is compared with."""
-    with suppress(NotPermitted):
-        stored = await api.message(names.attempts, {"last_by_subj": names.checkpoint(group)})
-        return None if stored is None else Checkpoint.parse(stored.data)
-    return None
+    stored = await api.message(names.attempts, {"last_by_subj": names.checkpoint(group)})
+    return None if stored is None else Checkpoint.parse(stored)
 
 
 async def read_state(api: JetStream, parts: Sequence[Names], group: str) -> GroupState | None:
-    """Return None if a part is missing or forbidden. Raises BrokerUnavailable."""
+    """Return None if a part is missing. Raises NotPermitted or BrokerUnavailable."""
     name = parts[0].consumed_stream
     removed_letters = 0
     # First, so that a checkpoint counts no replay beyond its position.
     with suppress(NotPermitted):
         if name == parts[0].stream and (dead := await api.stream(parts[0].dead)):
             removed_letters = int(dead["state"]["last_seq"]) - int(dead["state"]["messages"])
+    stream = await api.stream(name)
     try:
-        stream = await api.stream(name)
         consumers = [await api.consumer(name, part.consumer(group)) for part in parts]
-    except NotPermitted:
-        return None
+    except NotPermitted:  # the role of `status` may only list them
+        by_name = {info["name"]: info for info in await api.consumers(name)}
+        consumers = [by_name.get(part.consumer(group)) for part in parts]
     if stream is None or None in consumers:
         return None
     return GroupState(parts[0], group, stream, list(filter(None, consumers)), removed_letters)
 
 
-async def current_gaps(api: JetStream, parts: Sequence[Names], group: str) -> tuple[Gap, ...]:
-    """Return the gaps that no consumer has recorded yet; changes nothing."""
-    checkpoint = await read_checkpoint(api, parts[0], group)
-    state = await read_state(api, parts, group)
-    return () if state is None else tuple(state.gaps(checkpoint, is_reading=state.has_reader))
+async def current_gaps(
+    api: JetStream,
+    parts: Sequence[Names],
+    group: str,
+    consumers: Sequence[Info],
+    unchecked: UncheckedGaps,
+) -> tuple[Gap, ...]:
+    """Return the gaps that no consumer has recorded yet; add a skipped check to `unchecked`."""
+    key = group, _topic_of(parts[0], consumers)
+    checkpoint = None
+    try:
+        checkpoint = await read_checkpoint(api, parts[0], group)
+    except NotPermitted as error:
+        unchecked[key] = error.reason
+    try:
+        state = await read_state(api, parts, group)
+    except NotPermitted as error:
+        unchecked[key] = error.reason
+        return ()
+    if state is None:
+        unchecked[key] = "one of its consumers is missing"
+        return ()
+    if reason := state.why_unchecked(checkpoint):
+        unchecked.setdefault(key, reason)
+    # If the checkpoint is unreadable, the workers may know better than a possible gap.
+    is_reading = state.has_reader or (checkpoint is None and key in unchecked)
+    return tuple(state.gaps(checkpoint, is_reading=is_reading))
 
 
 class GapWatch:
@@ -254,6 +357,7 @@ class GapWatch:
         self._group = group
         self._record = record
         self._has_checked = False
+        self._has_warned = False
         self._unstored: Checkpoint | None = None
         """The checkpoint, while the server does not take it."""
 
@@ -272,7 +376,7 @@ class GapWatch:
             await asyncio.wait((repeating,))
             with suppress(BrokerUnavailable, TimeoutError):  # the checkpoint stays
                 async with timeout_after(_LEAVE_TIMEOUT):
-                    await self._check(returned)
+                    await self._check(returned, is_last=True)
 
     async def _repeat(self) -> None:
         while True:
@@ -280,22 +384,41 @@ class GapWatch:
             with suppress(BrokerUnavailable):  # the subscription detects outages itself
                 await self._check()
 
-    async def _check(self, returned: Collection[int] = ()) -> None:
+    async def _check(self, returned: Collection[int] = (), *, is_last: bool = False) -> None:
         api = await self._connect()
-        earlier = self._unstored or await read_checkpoint(api, self._parts[0], self._group)
-        if (state := await read_state(api, self._parts, self._group)) is None:
+        earlier, state = self._unstored, None
+        with self._warning_of(NotPermitted):
+            earlier = earlier or await read_checkpoint(api, self._parts[0], self._group)
+        with self._warning_of(NotPermitted):
+            state = await read_state(api, self._parts, self._group)
+        if state is None:
             return
-        gaps = state.gaps(earlier, is_reading=self._has_checked or state.has_reader)
+        # A worker with a full window sends no pull request, and misses what expires meanwhile.
+        has_kept_up = self._has_checked and (is_last or not state.is_overtaken)
+        gaps = state.gaps(earlier, is_reading=has_kept_up or state.has_reader)
         for gap in (*state.deleted_among(returned), *gaps):
             await self._record(gap)
         self._has_checked = True
-        if (checkpoint := state.checkpoint(earlier, len(returned))) != earlier:
-            await self._store(api, checkpoint)
+        checkpoint = state.checkpoint(earlier, len(returned))
+        # A pending message may have arrived after the stream was read.
+        if checkpoint.pending and (stream := await api.stream(state.names.consumed_stream)):
+            checkpoint = replace(checkpoint, last=int(stream["state"]["last_seq"]))
+        if checkpoint != earlier or is_last:  # its time tells how long the group has been stopped
+            await self._store(api, replace(checkpoint, stored_at=state.now))
 
     async def _store(self, api: JetStream, checkpoint: Checkpoint) -> None:
         names = self._parts[0]
-        data = json.dumps(asdict(checkpoint)).encode()
         self._unstored = checkpoint
-        with suppress(NotPermitted, StorageFull, TopologyMissing):
-            await api.store(names.attempts, names.checkpoint(self._group), b"", data)
+        with self._warning_of(NotPermitted, StorageFull, TopologyMissing):
+            await api.store(names.attempts, names.checkpoint(self._group), b"", checkpoint.encode())
             self._unstored = None
+
+    @contextmanager
+    def _warning_of(self, *kinds: type[BrokerUnavailable]) -> Iterator[None]:
+        """Suppress these errors, and log the first one."""
+        try:
+            yield
+        except kinds as error:
+            if not self._has_warned:
+                _log.warning(NOT_CHECKED_WARNING, self._group, error.reason)
+            self._has_warned = True

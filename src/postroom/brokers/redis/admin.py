@@ -9,6 +9,7 @@ from typing import Any
 from redis.exceptions import ResponseError
 
 from postroom._internal.clock import nearest_moment
+from postroom.abilities.gap_log import UncheckedGaps
 from postroom.broker import ALL_TOPICS, DeadLetter, Gap, QueueStatus, Sample
 from postroom.brokers.client import selection, take
 from postroom.brokers.mapping import decode_text
@@ -42,6 +43,8 @@ class Admin:
         self._client = client
         self._names = names
         self._layouts = layouts
+        self.unchecked_gaps: UncheckedGaps = {}
+        """The checks that `queues` and `foreign_queues` had to skip."""
 
     async def eviction_policy(self) -> str:
         """Return `maxmemory-policy`; empty if it is unknown or memory is unlimited."""
@@ -204,7 +207,10 @@ class Admin:
         return int(info.get(b"entries-added", 0)) <= int(info[b"length"])
 
     async def _gaps(self, names: Names, group: str, topic: str) -> tuple[Gap, ...]:
-        gap = await StreamGap(self._client, names, group, topic).read()
+        stream = StreamGap(self._client, names, group, topic)
+        gap = await stream.read()
+        if stream.why_unchecked:
+            self.unchecked_gaps[group, topic] = stream.why_unchecked
         return () if gap is None else (gap,)
 
     async def _stream_of(self, topic: str, fields: Fields) -> bytes:

@@ -12,6 +12,7 @@ from typing import Literal
 
 from postroom._internal.clock import check_span
 from postroom._internal.tasks import timeout_after
+from postroom.abilities.gap_log import UncheckedGaps
 from postroom.broker import (
     APPLY,
     BrokerFeatures,
@@ -155,6 +156,7 @@ class RedisBroker:
         self._known_groups = KnownGroups()
         self._sources = StreamSources()
         self._gap_recorders: dict[str, Callable[[Gap], Awaitable[None]]] = {}
+        self._unchecked_gaps: UncheckedGaps = {}
 
     def __repr__(self) -> str:
         """Return the server and key prefix, without credentials."""
@@ -433,6 +435,7 @@ class RedisBroker:
         queues = [queue for queue in await admin.queues() if queue.group not in foreign_groups]
         for group in foreign_groups:
             queues += await admin.foreign_queues(self._names_of(group), group)
+        self._unchecked_gaps = admin.unchecked_gaps
         return queues
 
     async def dead_letters(

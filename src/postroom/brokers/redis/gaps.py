@@ -5,21 +5,29 @@ where it stays until the consumer has recorded it.
 """
 
 import asyncio
+import logging
 import time
 from collections import Counter
 from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 from contextlib import suppress
 
+from postroom.abilities.gap_log import NOT_CHECKED_WARNING
 from postroom.broker import Gap
 from postroom.brokers.redis import scripts
 from postroom.brokers.redis.client import Client
+from postroom.brokers.redis.protocol import describe
 from postroom.brokers.redis.topology import Names
 from postroom.errors import BrokerUnavailable
 
+_log = logging.getLogger(__name__)
 _CHECK_INTERVAL = 0.1
 """The fewest seconds between two checks, so that a busy consumer does not pay for each read."""
 _RECORD_INTERVAL = 5.0
 """The same for records, because a consumer that is too slow finds a new loss at each check."""
+_NOT_COUNTED = (
+    "the server has not counted the group's reads; that needs Redis 7 and, after XGROUP SETID or "
+    "for another program's group, a worker that has caught up"
+)
 
 
 class StreamGap:
@@ -39,6 +47,9 @@ class StreamGap:
         self._earlier: tuple[int, int] | None = None
         """The group's number of read entries at the last `note`, if trusted, and the time."""
         self._note = b""
+        self.why_unchecked: str | None = None
+        """Why the last check could miss a loss."""
+        self._has_warned = False
 
     async def read(self) -> Gap | None:
         """Return the gap, and change nothing."""
@@ -57,6 +68,9 @@ class StreamGap:
         since = () if self._earlier is None else (*self._earlier, self._consumer, self.received)
         self._earlier, self.received = None, 0
         await self._check("note", *since)
+        if self.why_unchecked and not self._has_warned:
+            self._has_warned = True
+            _log.warning(NOT_CHECKED_WARNING, self._group, self.why_unchecked)
         return bool(self._note)
 
     async def record(self, record: Callable[[Gap], Awaitable[None]]) -> None:
@@ -66,16 +80,22 @@ class StreamGap:
             await record(gap)
             await self._client.script(scripts.GAP, self._keys, self._redis_group, "forget", note)
 
+    async def keep(self) -> None:
+        """Make the number of entries that the group has read outlast a restart of the server."""
+        await self._client.script(scripts.GAP, self._keys, self._redis_group, "keep")
+
     async def leave(self) -> None:
         """Tell the other consumers that one may have read entries, although it is not listed."""
         await self._client.script(scripts.GAP, self._keys, self._redis_group, "leave")
 
     async def _check(self, *arguments: str | int) -> None:
         reply = await self._client.script(scripts.GAP, self._keys, self._redis_group, *arguments)
-        # After an error, the stream is missing or the server is full; other commands report that.
         if isinstance(reply, list):
-            self._note, read, time_ms = reply
+            self._note, read, time_ms, is_uncounted = reply
             self._earlier = None if read < 0 else (read, time_ms)
+            self.why_unchecked = _NOT_COUNTED if is_uncounted else None
+        elif "no such key" not in str(reply):  # other commands report a missing stream
+            self.why_unchecked = describe(reply)
 
     def _gap(self) -> Gap | None:
         if not self._note:

@@ -103,6 +103,7 @@ class Subscription(BufferedSubscription["RedisDelivery"]):
                 if self.consumer.partition is None:  # a partition has only one reader
                     await self.consumer.gap(topic).leave()
                 await self.consumer.requeue(topic)
+                await self.consumer.gap(topic).keep()
             if self._active:
                 await self.consumer.lease_active(end=True)
         except (BrokerUnavailable, GroupMissing):

@@ -127,6 +127,8 @@ grace = "25s"
 # than this in the outbox, or in a queue or inbox.
 # max_age = "5m"
 # max_queue_age = "15m"
+# Topics that lose unread messages on purpose, and whose gaps are not reported.
+# accept_losses = []
 
 # Routes: a message uses the first whose `types` match. Producers and consumers need the same ones.
 # Brokers such as Kafka keep the order of a key only within a topic, so give all types of one

@@ -4,7 +4,7 @@ import asyncio
 from itertools import count
 
 from postroom._observers import Observers
-from postroom.abilities.gap_log import RECORDED, write_gap
+from postroom.abilities.gap_log import RECORDED, is_accepted, write_gap
 from postroom.broker import Gap
 from postroom.consumer.failures import warning
 from postroom.consumer.options import ConsumerOptions
@@ -27,7 +27,8 @@ class GapRecorder:
 
     async def record(self, gap: Gap) -> None:
         """Warn of the gap and store it; waits while the database is unavailable."""
-        if gap == self._last:
+        accept_losses = self._options._accept_losses  # noqa: SLF001 - a setting, not an option
+        if gap == self._last or is_accepted(gap.topic, accept_losses):
             return
         amount = f"{gap.count}" if gap.is_certain else f"up to {gap.count}"
         loss = f"the broker deleted {amount} of the messages of {gap.topic} before they were read"

@@ -31,8 +31,9 @@ from postroom.operations.history import PruneCutoff, prune_cutoffs
 from postroom.operations.passive import can_browse, ping
 from postroom.operations.sources import Database, Sources
 from postroom.operations.status import advice, skips
-from postroom.operations.status.gaps import POSSIBLE_GAP
+from postroom.operations.status.gaps import NOT_CHECKED
 from postroom.operations.status.health import unconsumed_queues
+from postroom.operations.status.problems import ProblemCode
 from postroom.operations.status.reader import StatusReader
 from postroom.route import DEFAULT_BROKER
 from postroom.settings import PREFIX
@@ -257,11 +258,11 @@ class Checker:
             self._health = [health for health in status.findings if health.severity == "problem"]
             self._findings += [health for health in status.findings if health.severity != "problem"]
             for notice in status.warnings:
-                if notice.code == POSSIBLE_GAP:
+                if notice.code == ProblemCode.POSSIBLE_GAP:
                     self._add(Finding(about="status", problem=notice.message, severity="warning"))
                 elif notice.code == "server_changed":
                     self._add(Finding(about="store", problem=notice.message, severity="warning"))
-                elif notice.code in (advice.CODE, skips.CODE):
+                elif notice.code in (advice.CODE, skips.CODE, NOT_CHECKED):
                     self._add(Finding(about="status", problem=notice.message, severity="note"))
             if not self._sources.main.down:  # its consumers would be paused
                 self._findings += unconsumed_queues(status, self._postroom.name)

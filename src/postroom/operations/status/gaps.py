@@ -1,31 +1,55 @@
 """Report and clear gaps: messages that a broker deleted before their group had read them."""
 
 from collections import Counter
-from collections.abc import Collection, Iterator
+from collections.abc import Collection, Iterable, Iterator
+from dataclasses import replace
 
-from postroom.abilities.gap_log import CLEARED, GapLog, open_gaps, write_gap
+from postroom.abilities.gap_log import (
+    CLEARED,
+    GapLog,
+    is_accepted,
+    open_gaps,
+    unchecked_gaps,
+    write_gap,
+)
+from postroom.app import Postroom
 from postroom.broker import Gap
 from postroom.checks.finding import CONSUMER_PATH
 from postroom.operations.groups import consumer_of_group, is_own_group
 from postroom.operations.notices import Notice, counted
 from postroom.operations.sources import Sources
-from postroom.operations.status.model import Status
-from postroom.operations.status.problems import ProblemCode, StatusFinding
+from postroom.operations.status.model import BrokerStatus, Status
+from postroom.operations.status.problems import ProblemCode, StatusFinding, StatusNotice
 
-POSSIBLE_GAP = "possible_gap"
-"""The code of the warning for a gap that may hold no message of its group."""
+NOT_CHECKED = "gaps_not_checked"
+"""The code of the note for a check that was refused or skipped."""
 
 
 def find_gaps(
     status: Status, sources: Sources, own_logs: Collection[GapLog], all_logs: Collection[GapLog]
 ) -> list[Gap]:
     """Return the open gaps that the brokers show now, or that consumers have recorded."""
-    queues = [queue for broker in status.brokers for queue in broker.queues or ()]
-    gaps = [gap for queue in queues for gap in queue.gaps]
+    gaps = [gap for broker in status.brokers for gap in _shown_gaps(broker, status, sources)]
     for log in own_logs:
         gaps += [gap for gap in log.recorded if is_own_group(sources.postroom, gap.group)]
+    accept_losses = sources.postroom.settings.health.accept_losses
+    gaps = [gap for gap in gaps if not is_accepted(gap.topic, accept_losses)]
     # The gap of a group that several outboxes share may have been cleared in any of them.
     return open_gaps(gaps, [gap for log in all_logs for gap in log.cleared])
+
+
+def _shown_gaps(broker: BrokerStatus, status: Status, sources: Sources) -> Iterator[Gap]:
+    """Kafka's offset lies before the records that a worker has fetched, and can still handle."""
+    reading = {
+        inbox.name
+        for inbox in status.consumers
+        if inbox.is_alive and not (inbox.paused or inbox.operator_pause)
+    }
+    for queue in broker.queues or ():
+        consumer = consumer_of_group(sources.postroom.name, queue.group)
+        may_be_fetched = consumer in reading and not broker.counts_in_flight
+        for gap in queue.gaps:
+            yield replace(gap, is_certain=False) if may_be_fetched else gap
 
 
 def gap_findings(status: Status, sources: Sources) -> Iterator[StatusFinding]:
@@ -43,7 +67,7 @@ def gap_findings(status: Status, sources: Sources) -> Iterator[StatusFinding]:
 
 
 def gap_notices(status: Status, sources: Sources) -> Iterator[Notice]:
-    """Warn of deleted messages of which the broker cannot tell whether the group wanted them."""
+    """Warn of the losses that are not certain."""
     for (group, topic), count in _counts(status, is_certain=False):
         consumer = consumer_of_group(sources.postroom.name, group)
         message = (
@@ -51,7 +75,17 @@ def gap_notices(status: Status, sources: Sources) -> Iterator[Notice]:
             f"which may include unread ones of {topic} ({_repair(consumer)}; then clear this with "
             f"`postroom reconcile {CONSUMER_PATH} --from {consumer} --clear-gaps`)"
         )
-        yield Notice(code=POSSIBLE_GAP, message=message)
+        yield StatusNotice(code=ProblemCode.POSSIBLE_GAP, message=message, consumer=consumer)
+
+
+def unchecked_notices(postroom: Postroom, brokers: Iterable[BrokerStatus]) -> Iterator[Notice]:
+    """Name the groups whose gaps a broker could not look for."""
+    accept_losses = postroom.settings.health.accept_losses
+    for broker in (broker for broker in brokers if not broker.error):
+        for (group, topic), reason in sorted(unchecked_gaps(postroom.brokers[broker.name]).items()):
+            if is_own_group(postroom, group) and not is_accepted(topic, accept_losses):
+                message = f"group {group}: gaps in {topic} were not checked: {reason}"
+                yield Notice(code=NOT_CHECKED, message=message, level="note")
 
 
 async def clear_gaps(sources: Sources, gaps: Collection[Gap], *, actor: str) -> None:

@@ -33,6 +33,7 @@ class ProblemCode(StrEnum):
     OPERATOR_PAUSED = auto()
     OUTBOX_ABANDONED = auto()
     PAUSE_IGNORED = auto()
+    POSSIBLE_GAP = auto()
     REPLICATION_LAG = auto()
     ROUTE_PAUSED = auto()
     SCHEDULE_UNRECORDED = auto()

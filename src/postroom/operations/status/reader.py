@@ -56,7 +56,13 @@ from postroom.operations.status import health
 from postroom.operations.status.advice import backlog_advice
 from postroom.operations.status.attempts import oldest_waiting
 from postroom.operations.status.failover import failover_notices
-from postroom.operations.status.gaps import find_gaps, gap_findings, gap_notices
+from postroom.operations.status.gaps import (
+    NOT_CHECKED,
+    find_gaps,
+    gap_findings,
+    gap_notices,
+    unchecked_notices,
+)
 from postroom.operations.status.model import (
     BrokerStatus,
     ConsumerStatus,
@@ -204,6 +210,7 @@ class StatusReader:
         warnings = (
             *self._default_broker_warning(sources.values(), [status, *outboxes.values()]),
             *health.broker_notices(self.root, brokers, passive=self.passive),
+            *unchecked_notices(self.root, brokers),
             *status.warnings,
         )
         status = replace(status, brokers=shared, warnings=warnings)
@@ -398,7 +405,7 @@ class StatusReader:
                 f"the gaps that consumers have recorded in {database.title} were not checked: "
                 f"{error.reason}; grant select on postroom_audit"
             )
-            return [Notice(code="gaps_not_checked", message=message, level="note")]
+            return [Notice(code=NOT_CHECKED, message=message, level="note")]
         return []
 
     async def _probe(self, postroom: Postroom, given: AnyConsumer) -> StatusFinding | None:

@@ -1,10 +1,12 @@
 -- KEYS: the stream, the note of its gap, a key that exists briefly after a consumer has left.
--- ARGV: group, and 'read', 'note', 'start', 'forget' or 'leave'.
+-- ARGV: group, and 'read', 'note', 'start', 'keep', 'forget' or 'leave'.
 -- A note is "ID START COUNT": after the entry ID, which was number START, COUNT entries were lost.
 -- It ends with ' ?' if the group may have read them.
 -- 'forget' deletes the note in ARGV[3]; 'start' only gives a new group its number of read entries.
--- Returns the note or '', that number or -1 if it cannot be trusted, and the time. After a trusted
--- result, 'note' takes its number and time, a consumer, and how many entries that has read since.
+-- 'keep' only writes that number again, because Redis 7.0 leaves reads out of it after a restart.
+-- Returns the note or '', that number or -1 if it cannot be trusted, the time, and 1 if a loss
+-- cannot be counted. After a trusted result, 'note' takes its number and time, a consumer, and how
+-- many entries that has read since.
 local stream, name, action = KEYS[1], ARGV[1], ARGV[2]
 local LONGEST_READ = 2000 -- milliseconds
 if action == 'leave' then return redis.call('SET', KEYS[3], '', 'PX', LONGEST_READ) end
@@ -44,10 +46,15 @@ for _, candidate in ipairs(records('GROUPS', stream)) do
   if candidate.name == name then group = candidate end
 end
 local added = info['entries-added'] -- since Redis 7
-if not group or not added then return {note, -1, now} end
+if not group then return {note, -1, now, 0} end
+if not added then return {note, -1, now, 1} end
 
 -- `read` is unknown for a new group and after XGROUP SETID, and too low on a promoted replica.
 local read, last = group['entries-read'], group['last-delivered-id']
+local function set_read(count)
+  redis.call('XGROUP', 'SETID', stream, name, last, 'ENTRIESREAD', string.format('%.0f', count))
+end
+if action == 'keep' then return read and set_read(read) end
 local removed, deleted_id = added - info.length, info['max-deleted-entry-id']
 local passed, is_loss, is_certain = earlier and read, false, true
 if not is_before(last, info['last-generated-id']) then
@@ -56,7 +63,8 @@ elseif info.length == 0 or is_before(last, info['first-entry'][1]) then
   -- A group that deletes what it has handled is always before the first entry, so that a `read`
   -- which is too low looks like a trim.
   local deletes_handled = last ~= '0-0' and last == deleted_id
-  passed, is_loss, is_certain = removed, true, earlier ~= nil or not deletes_handled
+  local is_too_low = last ~= '0-0' and read == 0
+  passed, is_loss, is_certain = removed, true, earlier ~= nil or not (deletes_handled or is_too_low)
 end
 local lost = is_loss and read and math.max(passed - read, 0) or 0
 
@@ -74,7 +82,7 @@ if lost > 0 then
   if action == 'note' then redis.call('SET', KEYS[2], note) end
 end
 local may_count = action == 'note' or (action == 'start' and not read)
-if may_count and passed and read ~= passed then
-  redis.call('XGROUP', 'SETID', stream, name, last, 'ENTRIESREAD', string.format('%.0f', passed))
+if may_count and passed and (read ~= passed or (earlier and earlier ~= passed)) then
+  set_read(passed)
 end
-return {note, passed or -1, now}
+return {note, passed or -1, now, is_loss and not read and removed > 0 and 1 or 0}
