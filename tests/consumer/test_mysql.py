@@ -341,4 +341,4 @@ async def test_savepoint_commits_warns_unless_a_rollback_shows_new_rows(server, 
 
     warnings = [event for event in billing.events if isinstance(event, events.Warned)]
     assert seen == (["ann"] if level else [None])
-    assert ["READ COMMITTED" in warning.fix for warning in warnings] == ([] if level else [True])
+    assert ["READ COMMITTED" in warning.cure for warning in warnings] == ([] if level else [True])
