@@ -8,6 +8,7 @@ import json
 from collections import defaultdict
 from collections.abc import Collection, Iterable
 from contextlib import suppress
+from contextvars import ContextVar
 from dataclasses import asdict, replace
 
 from postroom._internal.patterns import matches_glob
@@ -17,6 +18,9 @@ from postroom.store import AuditWriter, Store
 
 RECORDED, CLEARED = "gap", "clear-gap"
 """The actions of the audit records."""
+
+accepted_losses: ContextVar[Collection[str]] = ContextVar("accepted_losses", default=())
+"""The setting `health.accept_losses` of the `Postroom` that runs the current consumer."""
 
 NOT_CHECKED_WARNING = "group %s can miss a loss, because its gaps are not checked: %s"
 """What a driver logs if a subscription cannot look for gaps."""

@@ -145,7 +145,6 @@ class Resources:
         """Return the consumer with the observers and the settings' defaults, ready to run."""
         self._failures.add_consumer(consumer.name, consumer.store)
         consumer = replace(consumer, idle_poll=consumer.idle_poll or self.settings.relay.idle_poll)
-        consumer = replace(consumer, _accept_losses=self.settings.health.accept_losses)
         if consumer.retention is None:
             consumer = replace(consumer, retention=self.settings.retention.inbox)
         consumer = consumer.within(self.routes, self.observers, self.settings.limits)

@@ -8,6 +8,7 @@ from functools import partial
 
 import postroom.consumer.runtime  # noqa: F401 - before a relay runs, which a later import would block
 from postroom._internal.tasks import cancel_until_done, task_group, timeout_after, unless_stopped
+from postroom.abilities.gap_log import accepted_losses
 from postroom.app.resources import Resources
 from postroom.app.standby import Standby
 from postroom.broker import Broker
@@ -146,6 +147,7 @@ class Runner:
         self, consumer: Consumer, broker: Broker | None, stop: asyncio.Event
     ) -> None:
         """Run a configured consumer until `stop` is set."""
+        accepted_losses.set(self._resources.settings.health.accept_losses)
         first_commit = FirstEffect(consumer)
         consumer = consumer.within(observers=[first_commit])
         checks = (

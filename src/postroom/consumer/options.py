@@ -189,8 +189,6 @@ class ConsumerOptions:
     savepoint_commits: bool = False
     """Let handlers call code that commits: `commit()` and `rollback()` of their SQLAlchemy session
     end only a savepoint, and everything commits once, with the inbox row."""
-    _accept_losses: tuple[str, ...] = field(default=(), repr=False)
-    """The setting `health.accept_losses` of the `Postroom` that runs it."""
 
     def __post_init__(self) -> None:
         """Reject invalid options and combinations."""

@@ -33,7 +33,7 @@ def queue(rabbit):
         channel.queue_delete(name)
 
 
-@pytest.mark.soak_cases("broker")
+@pytest.mark.soak
 @pytest.mark.parametrize("mode", ["direct", "broker"])
 async def test_only_a_subscriber_without_a_heartbeat_ignores_the_pause(queue, mode, monkeypatch):
     monkeypatch.setattr(health, "_PAUSE_DELAY", timedelta(0))

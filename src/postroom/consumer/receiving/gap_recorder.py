@@ -4,7 +4,7 @@ import asyncio
 from itertools import count
 
 from postroom._observers import Observers
-from postroom.abilities.gap_log import RECORDED, is_accepted, write_gap
+from postroom.abilities.gap_log import RECORDED, accepted_losses, is_accepted, write_gap
 from postroom.broker import Gap
 from postroom.consumer.failures import warning
 from postroom.consumer.options import ConsumerOptions
@@ -23,12 +23,12 @@ class GapRecorder:
     def __init__(self, options: ConsumerOptions, observers: Observers) -> None:
         self._options = options
         self._observers = observers
+        self._accept_losses = accepted_losses.get()
         self._last: Gap | None = None
 
     async def record(self, gap: Gap) -> None:
         """Warn of the gap and store it; waits while the database is unavailable."""
-        accept_losses = self._options._accept_losses  # noqa: SLF001 - a setting, not an option
-        if gap == self._last or is_accepted(gap.topic, accept_losses):
+        if gap == self._last or is_accepted(gap.topic, self._accept_losses):
             return
         amount = f"{gap.count}" if gap.is_certain else f"up to {gap.count}"
         loss = f"the broker deleted {amount} of the messages of {gap.topic} before they were read"
