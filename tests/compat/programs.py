@@ -1,6 +1,8 @@
 """Run the programs that were recorded with a release, and compare their output.
 
-    python -m tests.compat.programs [--source FOLDER] PROGRAM ...
+    python -m tests.compat.programs [--source FOLDER] [PROGRAM ...]
+
+Without a program, it runs those of all releases, two at a time.
 
 A program is `releases/VERSION/programs/NAME.py`, or a folder `NAME` with a `program.py`. It runs as
 `program.py` in an empty folder, beside `shell.py`. Its docstring has this form:
@@ -19,6 +21,7 @@ A program is `releases/VERSION/programs/NAME.py`, or a folder `NAME` with a `pro
 
 import argparse
 import ast
+import difflib
 import hashlib
 import os
 import re
@@ -26,6 +29,7 @@ import shutil
 import signal
 import subprocess
 import sys
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, contextmanager, nullcontext, suppress
 from dataclasses import dataclass
 from pathlib import Path
@@ -121,11 +125,9 @@ class Program:
             exit_code, output, log = _run(folder, urls | {"PYTHONPATH": str(source)})
         if (exit_code, output.strip()) == (0, self.expected_output):
             return None
-        return (
-            f"Expected:\n{self.expected_output}\n\n"
-            f"Got, with exit code {exit_code}:\n{output}\n"
-            f"Log:\n{log[-8000:]}"
-        )
+        lines = self.expected_output.splitlines(), output.strip().splitlines()
+        changes = difflib.unified_diff(*lines, "expected", "printed", n=1, lineterm="")
+        return "\n".join([f"Exit code {exit_code}", *changes, "Log:", log[-8000:]])
 
 
 def programs_of(release):
@@ -188,25 +190,48 @@ def record(release, tree):
     checksums = {}
     for program in programs_of(release):
         assert not (wrong := misquotes(program, tree)), f"{program.name} misquotes: {wrong}"
-        with TemporaryDirectory() as folder:
-            failure = program.failure(Path(folder), tree / "src")
+        failure = _failure_of(program, tree / "src")
         assert failure is None, f"{program.name} fails on its release.\n{failure}"
         checksums[program.name] = program.checksum()
     return checksums
 
 
+def _failure_of(program, source):
+    with TemporaryDirectory() as folder:
+        return program.failure(Path(folder), source)
+
+
+def _run_all(programs, source, jobs):
+    """Report each program as it ends, in their order, and return those that failed."""
+    failed = []
+    with ThreadPoolExecutor(jobs) as pool:
+        failures = pool.map(lambda program: _failure_of(program, source), programs)
+        for program, failure in zip(programs, failures, strict=True):
+            name = f"{program.release.name}/{program.name}"
+            sys.stdout.write(f"FAILED {name}\n{failure}\n" if failure else f"passed {name}\n")
+            sys.stdout.flush()
+            failed += [name] if failure else []
+    return failed
+
+
 def main():
     parser = argparse.ArgumentParser(description=__doc__.partition("\n")[0])
-    parser.add_argument("programs", nargs="+", type=Path)
+    parser.add_argument("programs", nargs="*", type=Path, help="by default, all of all releases")
     parser.add_argument("--source", type=Path, default=SOURCE, help="the `src` of another commit")
+    parser.add_argument("--jobs", type=int, default=2, help="how many programs run at a time")
     args = parser.parse_args()
-    failed = False
-    for path in args.programs:
-        with TemporaryDirectory() as folder:
-            failure = Program(path).failure(Path(folder), args.source.resolve())
-        sys.stdout.write(f"FAILED {path}\n{failure}\n" if failure else f"passed {path}\n")
-        failed = failed or failure is not None
-    return int(failed)
+    # The programs would otherwise import the installed package, and pass.
+    if not (args.source / "postroom/__init__.py").is_file():
+        parser.error(f"{args.source} has no package `postroom`: name the folder `src`")
+    programs = [Program(path.resolve()) for path in args.programs] or all_programs()
+    with TemporaryDirectory() as cache:
+        # Hundreds of processes would each compile the package again.
+        if not args.programs and os.environ.pop("PYTHONDONTWRITEBYTECODE", None):
+            os.environ["PYTHONPYCACHEPREFIX"] = cache
+        failed = _run_all(programs, args.source.resolve(), args.jobs)
+    summary = f"{len(programs) - len(failed)} passed, {len(failed)} failed"
+    sys.stdout.write(" ".join([summary + ":" * bool(failed), *failed]) + "\n")
+    return int(bool(failed))
 
 
 if __name__ == "__main__":

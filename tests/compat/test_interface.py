@@ -18,7 +18,7 @@ from tests.compat.recordings import (
 )
 
 
-@each_release("api.json")
+@each_release_with_older_in_soak("api.json", except_oldest=True)
 def test_python_api_and_driver_contracts(release):
     assert_compatible(
         problem
@@ -40,7 +40,7 @@ def test_the_flask_extension(release, tmp_path, monkeypatch):
     assert_compatible(missing(load(release / "flask.json"), flask_app.describe(tmp_path)))
 
 
-@each_release("cli.json")
+@each_release_with_older_in_soak("cli.json", except_oldest=True)
 def test_commands_and_flags(release):
     current, problems = configuration.commands(), []
     for command, flags in load(release / "cli.json").items():
@@ -86,7 +86,7 @@ def test_settings_keys_and_environment_variables(release, tmp_path, monkeypatch)
         assert getattr(from_environ, section) == getattr(from_file, section)
 
 
-@each_release("urls.json")
+@each_release_with_older_in_soak("urls.json", except_oldest=True)
 def test_url_schemes_and_options(release):
     assert_compatible(missing(load(release / "urls.json"), configuration.url_options()))
 

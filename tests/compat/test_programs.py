@@ -10,10 +10,27 @@ from tests.support.servers import needed
 
 RECORDED = releases_with("programs.json")
 each_release = pytest.mark.parametrize("release", RECORDED, ids=lambda folder: folder.name)
+# Of the last two releases, only these run in the soak instead of `make check`.
+IN_SOAK = {
+    # A program of 0.7.0 checks the same behaviour.
+    "0.6.0": """
+        commit_and_rollback default_version guarantee_debounce guarantee_failure_hooks
+        guarantee_sensitive guarantee_tasks guarantee_unique_puts id_function_raises ids_of_puts
+        ids_rules match_ignored_type match_patterns match_routes match_topics match_types
+        readiness_status_check retries_expiry retries_on_dead retries_retry_after
+    """,
+    # Together they start about two hundred processes.
+    "0.7.0": "guides_features guides_first_steps guides_frameworks guides_with_waits",
+}
+
+
+def is_in_soak(program):
+    listed = IN_SOAK.get(program.release.name, "").split()
+    return program.release not in RECORDED[-2:] or program.name in listed
 
 
 def case_of(program):
-    marks = [pytest.mark.slow]
+    marks = [pytest.mark.slow, *[pytest.mark.soak] * is_in_soak(program)]
     for name in program.servers:
         product, find_servers, _ = SERVERS[name]
         marks += needed(find_servers(), product)[0].marks
@@ -35,6 +52,12 @@ def test_every_program_is_recorded_and_unchanged():
         for release in RECORDED
         for name, checksum in load(release / "programs.json").items()
     }
+
+
+def test_the_programs_that_are_listed_for_the_soak_exist():
+    names = {(program.release.name, program.name) for program in all_programs()}
+
+    assert {(release, name) for release in IN_SOAK for name in IN_SOAK[release].split()} <= names
 
 
 def private_names(source, public):
@@ -72,9 +95,12 @@ def test_private_names_are_found():
     assert names == {"postroom:_compat", "postroom.desk", "_resources"}
 
 
-@pytest.mark.parametrize("code", ["print('no')", "print('yes'); raise SystemExit(1)"])
-def test_other_output_or_an_error_is_a_failure(code, tmp_path):
+@pytest.mark.parametrize(
+    ("code", "difference"),
+    [("print('no')", "-yes\n+no"), ("print('yes'); raise SystemExit(1)", "Exit code 1")],
+)
+def test_other_output_or_an_error_is_a_failure(code, difference, tmp_path):
     path = tmp_path / "example.py"
     path.write_text(f'"""Example.\n\nExpected output:\n\n    yes\n"""\n{code}')
 
-    assert "Expected:\nyes" in Program(path).failure(tmp_path)
+    assert difference in Program(path).failure(tmp_path)
