@@ -50,6 +50,7 @@ Expected output:
       the payload is shown: False
     dead replay d1: 5 (no output)
     dead replay --from billing --dry-run: 0 action=replay count=3 dry_run=True
+      forecast: 3 0 0
     dead discard --from billing --key 43 --yes: 0 action=discard count=1
     held release d2 --yes: 0 count=1
     dead replay d1 --yes: 0 count=1
@@ -209,7 +210,9 @@ def inspecting():
 
 def repairing():
     postroom("dead replay d1")
-    postroom("dead replay --from billing --dry-run", "action", "count", "dry_run")
+    preview = postroom("dead replay --from billing --dry-run", "action", "count", "dry_run")
+    (forecast,) = preview["consumers"]
+    print("  forecast:", *(forecast[name] for name in ["run", "duplicate", "unknown"]))
     postroom("dead discard --from billing --key 43 --yes", "action", "count")
     postroom("held release d2 --yes", "count")
     Path("repaired").touch()
