@@ -109,8 +109,8 @@ class Heartbeat:
         return attempts, activity, cancellations.digest, cancellations.in_flight()
 
     async def send_last(self) -> None:
-        """Record the stop, unless the database is failing."""
-        if self._running.are_recorded and not self._has_failed:
+        """Record the stop; after a failed heartbeat, try only if counts would be lost."""
+        if self._running.are_recorded and not (self._has_failed and self._skips.is_empty):
             await self._beat("stopped", _SHORT_TIMEOUT)
         self._peers_at = 0
         await self._advise(1)
