@@ -3,13 +3,13 @@
 import asyncio
 import re
 import threading
-from contextlib import suppress
+from contextlib import AsyncExitStack, suppress
 from dataclasses import replace
 from datetime import timedelta
 
 import pytest
 
-from postroom import Message, Postroom, Settings, events
+from postroom import Backoff, Message, Postroom, Query, RetryPolicy, Settings, State, events
 from postroom.connections import run
 from postroom.drivers import open_broker
 from postroom.errors import BrokerUnavailable
@@ -17,10 +17,12 @@ from postroom.lane import lane_of
 from postroom.observe.health import Health
 from postroom.route import Route, Routes
 from postroom.statement import Statement
+from postroom.store import inbox_route
 from tests.consumer.conftest import SHORT, OrderPlaced, _message, numbers
+from tests.consumer.mysql import mysql_billing
 from tests.consumer.postgresql import KINDS, SERVERS, postgresql_billing, ran
 from tests.support import servers
-from tests.support.hung_handlers import FAST, Hang, busy_workers, running
+from tests.support.hung_handlers import FAST, LEASE, Hang, busy_workers, running
 from tests.support.waiting import until
 from tests.system.matrix.brokers import place
 
@@ -85,6 +87,54 @@ def test_other_keys_pass_a_full_prefetch_window(
                 assert billing.count(events.HandlerFailed) == fails
         finally:
             await broker.close()
+
+    with place(kind, broker_server, tmp_path) as where:
+        asyncio.run(main(where))
+
+
+@pytest.mark.soak
+@pytest.mark.parametrize(("kind", "broker_server"), BROKERS[:1])
+@pytest.mark.parametrize(
+    "server", [*SERVERS[:1], *servers.needed(servers.mysql_servers(), "MySQL")]
+)
+def test_a_delivery_that_was_stored_while_it_ran_keeps_its_retry_delay(
+    server, kind, broker_server, tmp_path
+):
+    retry = RetryPolicy(backoff=Backoff(initial="1h", maximum="1h"))
+    waiting = Query(route=inbox_route("billing"), states=[State.WAITING])
+
+    async def fail_late(billing, brokers, topic):
+        billing.invoke = hang = Hang(ValueError())
+        routes = Routes([Route(topic=topic)])
+        consumer = billing.consumer(mode="direct", routes=routes, retry=retry, prefetch=4, **FAST)
+        orders = [replace(_message(OrderPlaced("ann", n)), topic=topic) for n in range(4)]
+
+        async def outcome():
+            rows = await billing.store.find(waiting, limit=9)
+            return billing.effects() or [row for row in rows if row.attempts]
+
+        async with running(consumer, brokers[0]), running(consumer, brokers[1]):
+            await until(lambda: billing.count(events.Subscribed) == 2)
+            assert not any(await brokers[0].publish(orders, timeout=timedelta(seconds=60)))
+            await until(lambda: billing.count(events.Stored) == 3)
+            await asyncio.sleep(2 * LEASE.total_seconds())  # so the row's wait must be extended
+            hang.release.set()
+            rows = await until(outcome)
+
+        assert billing.effects() == []
+        assert [row.attempts for row in rows] == [1]
+        assert rows[0].due_at - await billing.store.now() > timedelta(minutes=10)
+
+    async def main(where):
+        brokers = [open_broker(where.url), open_broker(where.url)]
+        database = mysql_billing("async session asyncmy", server)
+        if server.url.startswith("postgresql"):
+            database = postgresql_billing("async asyncpg", server)
+        async with AsyncExitStack() as stack:
+            for broker in brokers:
+                await broker.open()
+                stack.push_async_callback(broker.close)
+            await fail_late(await stack.enter_async_context(database), brokers, where.topic)
 
     with place(kind, broker_server, tmp_path) as where:
         asyncio.run(main(where))

@@ -27,6 +27,8 @@ class LaneRecorder:
         """By process and lane: the end of the last lease that included it."""
         self.holders = {}
         """By route and message id: the process that has handed it over, until another starts it."""
+        self._starters = {}
+        """By route and message id: the process that has started it last."""
         self._clock = clock
         self._journal = journal
         self._leases = {}
@@ -63,6 +65,7 @@ class LaneRecorder:
 
     def note_start(self, consumer, message):
         self.holders.pop((inbox_route(consumer), message.id), None)
+        self._starters[inbox_route(consumer), message.id] = process.get()
 
     def _handed_over(self, seqs, rows):
         for row in rows:
@@ -74,7 +77,10 @@ class LaneRecorder:
 
     def _settled_handed_over(self, is_done, row, _settled):
         entry = row.entry
-        is_ours = (entry.route, entry.message.id) in self.held()
+        name = entry.route, entry.message.id
+        # A delivery that is stored during its attempt waits for its worker from the start.
+        was_stored_running = entry.error == row.error and self._starters.get(name) == process.get()
+        is_ours = was_stored_running or name in self.held()
         if is_done and not (is_ours or (entry.route, entry.lane) in self.owned()):
             self._journal.unowned_settles.append(self._clock.elapsed())
 

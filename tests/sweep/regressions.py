@@ -1,5 +1,6 @@
 """Fixed histories for former faults of the product or the checker, which applies to each too."""
 
+import itertools
 import sys
 import traceback
 
@@ -45,9 +46,8 @@ def pause(at, seconds=20):
 
 def play(consumers, steps, *, route="local", processes=1, seed=1, **options):
     routes = {plan.route: route for plan in consumers}
-    plan = Plan(
-        processes, is_async=True, holds_keys=True, routes=routes, consumers=consumers, **options
-    )
+    options = {"holds_keys": True, **options}
+    plan = Plan(processes, is_async=True, routes=routes, consumers=consumers, **options)
     journals = world.play(Memory(), seed, plan, steps, verbose="--trace" in sys.argv)
     problems = list(checker.problems_in(plan, journals))
     assert not problems, problems[:3]
@@ -280,6 +280,33 @@ def workers_that_pause_together_each_return_a_message_that_has_not_arrived():
     journal = play([consumer(mode="direct")], steps, route="broker", processes=2, delivery_limit=3)
     assert len(journal.receipts) == 3, journal.receipts
     assert [label for _, label in journal.effects] == ["m1"], journal.effects
+
+
+@case
+def a_delivery_that_was_stored_while_it_ran_keeps_its_retry_delay():
+    """Reduced from seed 8800081. Its key's backlog fills the window; a peer may own its lane."""
+    for processes, key in itertools.product((1, 2), "abc"):
+        for behaviour in ("fails-once", "retry-after"):
+            slow = put(3, 4, keys=key, behaviour=(0, behaviour), seconds=1.5)
+            direct = consumer(transaction=True, mode="direct", prefetch=4)
+            journal = play([direct], [slow], route="broker", processes=processes, holds_keys=False)
+            first, second = (run for run in journal.runs if run.label == "m1")
+            assert second.began > first.ended + 0.3, (first, second)
+            assert [label for _, label in journal.effects] == ["m1", "m2", "m3", "m4"]
+
+
+@case
+def a_worker_that_stops_just_after_an_outage_records_its_counts():
+    """Reduced from seed 8800179. Its last heartbeat has failed, and the next is not due yet."""
+    outage = {"name": "store.record_worker", "kind": "outage", "when": "before", "seconds": 1}
+    steps = [
+        put(1),
+        Step(1, "fail", outage),
+        Step(3.5, "duplicate", {"position": 0}),
+        Step(4.5, "restart", {"number": 0, "seconds": 1}),
+    ]
+    journal = play([consumer(transaction=True, mode="direct")], steps, route="broker")
+    assert journal.reports["mail"].skipped == 1, journal.reports
 
 
 def main():

@@ -6,13 +6,15 @@ from dataclasses import dataclass
 from datetime import datetime, timedelta
 from typing import Literal, NamedTuple, Protocol, runtime_checkable
 
-from postroom.abilities.reserved_rows import RUNNING_IN, worker_named_by
+from postroom.abilities.reserved_rows import RUNNING_IN, WAS_INTERRUPTED, worker_named_by
 from postroom.events import SkipReason
 from postroom.lane import Lane
 from postroom.message import Entry
-from postroom.outcome import Settled
+from postroom.outcome import Retry, Settled
 from postroom.statement import Statement
 
+INTERRUPTED = Retry(delay=timedelta(0), error=WAS_INTERRUPTED, attempted=False)
+"""The outcome that ends a handover without a result."""
 Bottleneck = Literal[
     "transactions",
     "concurrency",

@@ -38,6 +38,7 @@ from postroom.consumer.receiving.identity import (
     message_to_store,
     stable_name,
 )
+from postroom.consumer.receiving.running_rows import RunningRows
 from postroom.consumer.result import (
     AttemptOutcome,
     BatchOutcome,
@@ -92,6 +93,7 @@ class DeliveryProcessor:
         self._versions = parts.versions
         self._acks = acks
         self._active = parts.active
+        self._running_rows = RunningRows(parts)
         self._admission = admission
         self._is_stepping = parts.is_stepping
         self._now = parts.options.clock.now
@@ -373,8 +375,11 @@ class DeliveryProcessor:
                 note = f" (the inbox cannot store it: {reason_without_sql(failure)})"
                 return await self._return_to_broker(delivery, error, attempt, note)
             return Unavailable(printable(reason))
-        if not stored and message.id in self._active.stored:
-            # It was stored while it ran, so the inbox worker makes the next attempt at once.
+        was_stored = not stored and message.id in self._active.stored
+        if was_stored and await self._running_rows.settle(message.id, outcome):
+            stored = 1
+        elif was_stored:
+            # Its row is ready, as after a batch, so the inbox worker attempts it again at once.
             if isinstance(error, RetryAfter | CancelledByRequest):
                 self._attempts.failures.carry_over(message.id, error)
             outcome = Retry(delay=timedelta(0), error=outcome.error)

@@ -23,6 +23,7 @@ from postroom.consumer.receiving.delivery import stored_event, stored_row
 from postroom.consumer.receiving.former_ids import known_by_former_id
 from postroom.consumer.receiving.identity import delivery_count, delivery_limit, is_revoked
 from postroom.consumer.receiving.ordering import KeyScheduler
+from postroom.consumer.receiving.running_rows import RunningRows
 
 _REFILL = 0.1
 """Seconds for the broker to refill the window after deliveries were stored."""
@@ -198,12 +199,14 @@ class HeldDeliveries:
         """Store and acknowledge deliveries, behind those that `task` runs; False if that failed."""
         if any(map(is_revoked, waiting)):
             return False
-        if task is not None:
-            for delivery in running:
-                self._parts.active.note_stored(delivery.message.id, task)
         options = self._options
         rows = [stored_row(options, delivery) for delivery in waiting]
         earlier = [stored_row(options, delivery) for delivery in running]
+        if task is not None:
+            if len(running) == 1 and self._is_in_handler(running[0]):
+                earlier = [RunningRows(self._parts).waiting_for(task, earlier[0])]
+            for delivery in running:
+                self._parts.active.note_stored(delivery.message.id, task)
         try:
             if await known_by_former_id(options, self._database, [*running, *waiting]):
                 return False  # stored under the sender's id, it would take effect again
@@ -214,3 +217,7 @@ class HeldDeliveries:
             self._acks.observers.emit(stored_event(options.name, delivery))
         await self._acks.ack_all(waiting)
         return True
+
+    def _is_in_handler(self, delivery: Delivery) -> bool:
+        attempt = self._parts.running.stalled_by_id().get(delivery.message.id)
+        return attempt is not None and attempt.scope is not None

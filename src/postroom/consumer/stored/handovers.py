@@ -9,13 +9,12 @@ import asyncio
 import logging
 from collections.abc import Sequence
 from contextlib import suppress
-from datetime import timedelta
 from typing import cast
 
 from postroom._internal.cache import BoundedCache
 from postroom._internal.tasks import timeout_after, to_its_end
-from postroom.abilities.reserved_rows import AWAITS_KEY, WAS_INTERRUPTED
-from postroom.abilities.workers import HandOver, RecordsWorkers, running_in
+from postroom.abilities.reserved_rows import AWAITS_KEY
+from postroom.abilities.workers import INTERRUPTED, HandOver, RecordsWorkers, running_in
 from postroom.consumer.attempts.shared import SharedParts
 from postroom.consumer.stored.outcomes import HANDLED
 from postroom.consumer.stored.read_ahead import ReadAhead, Row
@@ -26,7 +25,6 @@ from postroom.outcome import Outcome, Retry, Settled
 from postroom.relay.leases import LaneLeases
 from postroom.store import Query, Store, inbox_route
 
-INTERRUPTED = Retry(delay=timedelta(0), error=WAS_INTERRUPTED, attempted=False)
 _LOST = (
     "%s runs again, because %s was killed or lost during it; that counts no attempt, so if it "
     "recurs, allow more time for a stop, or split the work"

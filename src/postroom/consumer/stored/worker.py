@@ -23,7 +23,7 @@ from postroom._observers import Observers
 from postroom.abilities.failover import CommitsLostError, OtherServerError
 from postroom.abilities.reserved_rows import LEASE_LOST, met_other_attempt
 from postroom.abilities.store_extensions import LOAD_AWARE_DRIVERS, Load
-from postroom.abilities.workers import running_in
+from postroom.abilities.workers import INTERRUPTED, running_in
 from postroom.consumer.attempts.admission import NOT_ADMITTED, Admission, RateToken, Slot
 from postroom.consumer.attempts.request import Attempt, LeasedRow
 from postroom.consumer.attempts.shared import SharedParts
@@ -32,7 +32,7 @@ from postroom.consumer.rate_limit import RateLimit, RateLimiter
 from postroom.consumer.result import Split, Unavailable
 from postroom.consumer.stored.discards import Discards
 from postroom.consumer.stored.gaps import GapScheduler
-from postroom.consumer.stored.handovers import INTERRUPTED, Handovers
+from postroom.consumer.stored.handovers import Handovers
 from postroom.consumer.stored.lanes import OccupiedLanes, Takeovers
 from postroom.consumer.stored.outcomes import HANDLED, RowOutcomes
 from postroom.consumer.stored.peers import Peers

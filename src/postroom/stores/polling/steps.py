@@ -12,6 +12,7 @@ from dataclasses import dataclass
 from functools import partial
 from typing import Any, ClassVar, cast
 
+from postroom.abilities.reserved_rows import worker_named_by
 from postroom.statement import Executor, Row
 from postroom.stores.polling.transaction import repeated
 from postroom.stores.rows import text_of
@@ -121,7 +122,8 @@ async def _mark(caller: Caller, row: Values) -> int:
 
 async def _keep(caller: Caller, row: Values) -> int:
     # A failed message waits for a transaction that is handling a duplicate.
-    seen = "seen" if row["state"] == "ready" else "seen-after-waiting"
+    has_failed = row["state"] != "ready" and not worker_named_by(text_of(row["error"]))
+    seen = "seen-after-waiting" if has_failed else "seen"
     if await caller.rows(caller.sql[seen], row):
         return 0
     return await caller.insert(caller.sql["keep"], row)

@@ -231,7 +231,10 @@ from (select {now} + {wake} as now) as clock,
     ) with ordinality as new
         (consumer, message_key, id, route, lane, state, blocks, attempts, version, delay,
          deliver_at, expires_at, key, type, topic, content_type, error, headers, payload, place)
-where not postroom_seen(new.consumer, new.message_key, new.state <> 'ready')
+-- A failed message waits for a transaction that handles a duplicate; a running one would wait
+-- for its own.
+where not postroom_seen(new.consumer, new.message_key,
+    new.state <> 'ready' and not starts_with(new.error, 'its handler is still running in '))
 order by new.place
 on conflict (id, route) do nothing;
 
