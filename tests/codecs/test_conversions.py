@@ -14,6 +14,7 @@ import pytest
 from pydantic.alias_generators import to_camel
 
 from postroom import Codec, Message, message, upcast
+from postroom._internal.combinations import warn_once
 from postroom.codecs import decode, encode
 from postroom.codecs.decoding import Body
 from postroom.errors import Undecodable, UnknownType
@@ -206,3 +207,26 @@ def test_a_model_with_output_aliases_reads_what_it_wrote(zone):
     assert b'"paidAt":"2026' in encode(paid).payload
     assert decode(encode(paid), Paid) == paid
     assert decode(encode(Wrapped(paid)), Wrapped) == Wrapped(paid)
+
+
+@pytest.mark.parametrize(
+    ("field", "payload", "warns"),
+    [
+        (float, '{"value": NaN}', True),
+        (float, '{"value": "-Infinity"}', True),
+        (list[float], '{"value": [1, Infinity]}', True),
+        (dict, '{"value": {"rates": [NaN]}}', True),
+        (float, '{"value": "1.5"}', False),
+        (float, '{"value": 1, "unknown": NaN}', False),
+        (str, '{"value": "NaN"}', False),
+    ],
+)
+def test_nan_or_infinity_gets_one_warning_for_each_type(caplog, field, payload, warns):
+    warn_once.cache_clear()
+    cls = make_dataclass("Reading", [("value", field)])
+
+    for kind in ("price", "price", "weight"):
+        decode(Message(type=kind, payload=payload.encode(), content_type="application/json"), cls)
+
+    subjects = [record.getMessage().partition(":")[0] for record in caplog.records]
+    assert subjects == (["type price", "type weight"] if warns else [])

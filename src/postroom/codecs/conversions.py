@@ -13,13 +13,18 @@ from typing import Any
 import msgspec
 from msgspec import inspect as types
 
+from postroom._internal.combinations import warn_once
 from postroom.codecs.errors import JSON_ERRORS
 from postroom.codecs.foreign import ROUNDS_UP, field_types
 from postroom.codecs.serializers import codec_of, is_model, models_in, read_part, reader
+from postroom.errors import printable
+from postroom.route import type_title
 
 _INTEGER = re.compile(r"(-?(?:0|[1-9][0-9]*))(?:\.0+)?")
 _NUMBER = re.compile(r"-?(?:0|[1-9][0-9]*)(?:\.[0-9]+)?(?:[eE][-+]?[0-9]{1,3})?")
 _NON_FINITE = {"NaN", "Infinity", "-Infinity"}
+_IS_NOT_FINITE = "a message has NaN or infinity, which its handler gets as a float"
+_IS_NOT_FINITE_FIX = "if the handler cannot use that, check the field with math.isfinite"
 _BOOLEANS = {"true": True, "false": False, 1: True, 0: False}
 _EXACT_FLOATS = 2**53
 """From here on, a sender's float may have rounded the integer."""
@@ -42,7 +47,7 @@ class _Float(float):
     text: str
 
 
-def read_converted(document: bytes, cls: Any) -> Any:
+def read_converted(document: bytes, cls: Any, message_type: str) -> Any:
     """Return the event; None if there is nothing to convert. Raises one of `JSON_ERRORS`."""
     if is_model(cls):  # pydantic converts numbers itself, unless the model is strict
         return codec_of(cls) and _read_own_output(cls, document)
@@ -50,10 +55,10 @@ def read_converted(document: bytes, cls: Any) -> Any:
         data = json.loads(document.decode(), parse_float=_parse_float, parse_constant=_parse_float)
     except JSON_ERRORS:
         return None
-    return from_converted(data, cls)
+    return from_converted(data, cls, message_type)
 
 
-def from_converted(data: object, cls: Any) -> Any:
+def from_converted(data: object, cls: Any, message_type: str) -> Any:
     """Like `read_converted`, for plain data."""
     if is_model(cls):
         return None
@@ -69,7 +74,10 @@ def from_converted(data: object, cls: Any) -> Any:
         document = json.dumps(value).encode()  # which keeps NaN
         return _read_own_output(kind, document) if has_codec else reader(kind)(document)
 
-    return msgspec.convert(converted, cls, dec_hook=read_custom, str_keys=True)
+    event = msgspec.convert(converted, cls, dec_hook=read_custom, str_keys=True)
+    if converter.has_non_finite:
+        warn_once(f"type {printable(type_title(message_type))}", _IS_NOT_FINITE, _IS_NOT_FINITE_FIX)
+    return event
 
 
 def _read_own_output(cls: type, document: bytes) -> object:
@@ -90,21 +98,23 @@ def _parse_float(text: str) -> _Float:
 class _Converter:
     def __init__(self) -> None:
         self.has_converted = False
+        self.has_non_finite = False
 
     def convert(self, value: object, kind: types.Type | None) -> object:
         """Return the data for `msgspec.convert`, which reports whatever still does not fit."""
         options = _options(kind)
         if any(isinstance(option, types.RawType) for option in options):
             return msgspec.Raw(json.dumps(value, separators=(",", ":")).encode())
+        untyped = types.AnyType() if _has(options, types.AnyType | types.CustomType) else None
         if isinstance(value, dict):
             kind = next((option for option in options if _takes_object(option, value)), None)
-            fields, other = field_types(kind), getattr(kind, "value_type", None)
+            fields, other = field_types(kind), getattr(kind, "value_type", untyped)
             return {key: self.convert(item, fields.get(key, other)) for key, item in value.items()}
         if isinstance(value, list):
             kind = next((option for option in options if _takes_array(option, value)), None)
             tag = [] if getattr(kind, "tag", None) is None else [None]
             places = iter(getattr(kind, "item_types", [*tag, *field_types(kind).values()]))
-            other = getattr(kind, "item_type", None)
+            other = getattr(kind, "item_type", untyped)
             return [self.convert(item, next(places, other)) for item in value]
         return self._convert_simple(value, options)
 
@@ -120,7 +130,10 @@ class _Converter:
         for cls in () if type(plain) in classes else (int, float, bool):
             if cls in classes and (converted := _without_loss(value, cls)) is not None:
                 self.has_converted = True
-                return converted
+                plain = converted
+                break
+        if options and isinstance(plain, float):  # an unknown field has no options
+            self.has_non_finite |= not math.isfinite(plain)
         return plain
 
 

@@ -114,7 +114,7 @@ def _read(
             return _read(cloudevent.payload, message, cls, revisions)
         from postroom.codecs.conversions import read_converted  # noqa: PLC0415 - rarely needed
 
-        if document is None or (event := read_converted(document, cls)) is None:
+        if document is None or (event := read_converted(document, cls, message.type)) is None:
             raise
         return cast("T", event)
 
@@ -167,7 +167,7 @@ def _read_with_codec(
         from postroom.codecs.conversions import from_converted  # noqa: PLC0415 - rarely needed
 
         with suppress(*JSON_ERRORS):  # JSON Schema allows 3.0 for an integer
-            if not exact and (event := from_converted(data, cls)) is not None:
+            if not exact and (event := from_converted(data, cls, message.type)) is not None:
                 return cast("T", event)
         raise
 
