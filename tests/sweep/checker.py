@@ -352,7 +352,10 @@ class _TickRules:
         return self._tasks.missed == "skip" or any(tick < other <= at for other in self._due)
 
     def _is_repeated_after_failover(self, at, tick):
-        times = [time for first, last, _, time in self._journal.skips if first <= tick <= last]
+        journal = self._journal
+        # A record of stored ticks may span one that was never stored, without counting it.
+        unstored = [skip for skip in journal.skips if skip[0] not in journal.stored_ticks]
+        times = [time for first, last, _, time in unstored if first <= tick <= last]
         return at < max(times) and _is_disturbed(self._journal, at - LEASE, at, {"failover"})
 
     def _follows_skip(self, tick):
