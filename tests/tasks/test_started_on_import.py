@@ -78,11 +78,11 @@ EFFECTS = {
     "flock": "lock = open('lock', 'w'); fcntl.flock(lock, fcntl.LOCK_EX)",
     "lockf": "lock = open('lock', 'w'); fcntl.lockf(lock, fcntl.LOCK_EX)",
     "alarm": "signal.signal(signal.SIGALRM, print); signal.alarm(600)",
-    "busy pool": "pool = futures.ThreadPoolExecutor(); pool.submit(threading.Event().wait, 600)",
-    "idle pool": "pool = futures.ThreadPoolExecutor(); pool.submit(int).result()",
 }
 PUT = "with app.begin() as session: app.put(session, Message(type='t', payload=b''))"
 NOT_REPEATABLE = {
+    "busy pool": "pool = futures.ThreadPoolExecutor(); pool.submit(threading.Event().wait, 600)",
+    "unix socket": "server = socket.socket(socket.AF_UNIX); server.bind('socket')",
     "put": f"{THREAD}\n{PUT}",
     "program": "atexit.register(subprocess.Popen(['sleep', '600']).kill)",
     "process": "multiprocessing.Process(target=time.sleep, args=(600,), daemon=True).start()",
@@ -99,6 +99,8 @@ sentry_sdk.get_client().monitor.is_healthy()
 spans = BatchSpanProcessor(ConsoleSpanExporter())
 logging.handlers.QueueListener(queue.Queue()).start()
 signal.signal(signal.SIGTERM, print)
+pool = futures.ThreadPoolExecutor()
+pool.submit(int).result()
 subprocess.run(["true"])
 pair = socket.socketpair()
 with app.begin() as session:
@@ -199,6 +201,36 @@ async def test_an_error_at_the_start_ends_the_command(capfd):
     assert "--listen" in capfd.readouterr().err
 
 
+@pytest.mark.parametrize("code", [0, 1])
+async def test_an_import_that_refuses_another_process_stays_in_the_first(producer, code):
+    only_first = f"if open('imports').readline() != f'{{os.getpid()}}\\n': raise SystemExit({code})"
+
+    with running(f"{only_first}\n{THREAD}") as process:
+        defer(producer, producer.hang, "a")
+        await until(lambda: len(pids("workers")) == 2)
+
+    assert pids("workers") == [str(process.pid)] * 2
+
+
+@pytest.mark.usefixtures("producer")
+async def test_a_stop_signal_to_the_worker_ends_the_command():
+    with running(THREAD) as process:
+        (worker,) = await until(lambda: pids("workers"))
+        os.kill(int(worker), signal.SIGTERM)
+        await until(lambda: process.poll() is not None)
+
+    assert (process.returncode, pids("workers")) == (0, [worker])
+
+
+@pytest.mark.usefixtures("producer")
+async def test_an_alarm_goes_off_only_in_the_worker():
+    with running("signal.signal(signal.SIGALRM, lambda *_: note('alarms')); signal.alarm(3)"):
+        (worker,) = await until(lambda: pids("workers"))
+        await until(lambda: worker in pids("alarms"))
+
+    assert pids("alarms") == [worker]
+
+
 @pytest.mark.usefixtures("producer")
 @pytest.mark.parametrize("effect", NOT_REPEATABLE)
 async def test_an_import_that_cannot_be_repeated_stays_one_process(effect, capfd):
@@ -213,8 +245,12 @@ async def test_an_import_that_cannot_be_repeated_stays_one_process(effect, capfd
 @pytest.mark.parametrize("on_import", ["", THREAD], ids=["nothing", "thread"])
 @pytest.mark.parametrize(
     ("command", "framework"),
-    [("manage.py postroom run", DJANGO), ("-m flask postroom run", FLASK)],
-    ids=["django", "flask"],
+    [
+        ("manage.py postroom run", DJANGO),
+        ("-m flask postroom run", FLASK),
+        ("-m flask --app shop postroom run", FLASK),
+    ],
+    ids=["django", "flask", "flask-app"],
 )
 async def test_a_framework_is_supervised(monkeypatch, command, framework, on_import):
     monkeypatch.setenv("DJANGO_SETTINGS_MODULE", "settings")

@@ -20,7 +20,7 @@ from postroom.cli.outboxes import Results
 from postroom.cli.output import eprint
 from postroom.cli.run_summary import Summary, finish, run_counts
 from postroom.cli.runtime import stopped_by_signals
-from postroom.cli.supervisor import Supervisor
+from postroom.cli.supervisor import CANNOT_SUPERVISE, CannotStart, Supervisor
 from postroom.cli.worker_process import Launcher
 from postroom.observe.logs import handler
 from postroom.settings import Settings
@@ -38,7 +38,7 @@ def become_supervisor(
         "grace": None if settings.grace is None else settings.grace.total_seconds(),
         "log_format": settings.log.format,
         "log_level": settings.log.level.upper(),
-        "handles_sighup": callable(signal.getsignal(signal.SIGHUP)),
+        "signals": _signals_to_forward(),
         "pythonpath": launcher.environ.get("PYTHONPATH"),
     }
     # A script may have changed `sys.path` to find Postroom.
@@ -46,13 +46,17 @@ def become_supervisor(
     launcher.execute(["-P", "-m", __spec__.name, *launcher.arguments], variables)
 
 
+def _signals_to_forward() -> list[int]:
+    """A lifespan may handle the last two; without a handler, the first two must end `run`."""
+    handled = [kind for kind in (signal.SIGHUP, signal.SIGQUIT) if callable(signal.getsignal(kind))]
+    return [*handled, signal.SIGUSR1, signal.SIGUSR2]
+
+
 async def _supervise(launcher: Launcher, options: dict[str, Any]) -> Summary:
     stop = asyncio.Event()
     grace = None if options["grace"] is None else timedelta(seconds=options["grace"])
     supervisor = Supervisor(launcher, stop, grace, overlap=False)
-    supervisor.forward(signal.SIGUSR1, signal.SIGUSR2)
-    if options["handles_sighup"]:
-        supervisor.forward(signal.SIGHUP)
+    supervisor.forward(*options["signals"])
     with stopped_by_signals(stop):
         await supervisor.run(1, on_restart=lambda: None)
     return {"consumers": options["consumers"], **run_counts(EventCounter()), **supervisor.counts}
@@ -68,9 +72,12 @@ def _main() -> None:
     logger.setLevel(options["log_level"])
     launcher = Launcher("run")
     launcher.arguments = sys.argv[1:]
-    launcher.options = {"is_bare": True}
+    launcher.is_bare = True
     try:
         finish(asyncio.run(_supervise(launcher, options)), Results(), as_json=options["as_json"])
+    except CannotStart:
+        eprint(CANNOT_SUPERVISE)
+        launcher.restart()
     except CommandFailed as error:
         eprint(f"error: {error.reason}", "bold red")
         sys.exit(int(error.code))

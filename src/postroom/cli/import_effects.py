@@ -17,6 +17,7 @@ from subprocess import Popen
 from typing import Any
 
 from postroom.process.children import kill_forked_children
+from postroom.process.frames import module_of, thread_frames
 from postroom.process.handler_work import kill_with_descendants
 
 _ONE_PER_PROCESS = {
@@ -24,6 +25,7 @@ _ONE_PER_PROCESS = {
     *("sentry_sdk", "opentelemetry", "ddtrace", "newrelic"),
 }
 """The packages whose threads serve only their own process."""
+_IDLE_POOL_THREAD = "concurrent.futures.thread", "_worker"
 _FILE_LOCK = re.compile(r"(?m)^lock:.* WRITE \S+ \S+ 0 ")
 """From the file's start, unlike the locks of SQLite."""
 
@@ -34,18 +36,19 @@ class ImportEffects:
     def __init__(self) -> None:
         self._inherited = set(filter(_is_inheritable, _descriptors()))
         self._programs = _running_programs()
+        threads, addresses = _own_threads(), _bound_addresses()
+        self.may_repeat = (
+            not self._programs  # they would outlive a worker's crash
+            and all(thread.daemon for thread in threads)  # an exit would wait for the others
+            and not any(isinstance(address, str) for address in addresses)  # their files stay
+        )
+        """Whether `exec` ends all of it, so that a worker can import the application again."""
         self.descriptions = [
-            *(f"the thread {thread.name!r}" for thread in _own_threads()),
-            *(["a timer for SIGALRM"] if _has_alarm() else []),
+            *(f"the thread {thread.name!r}" for thread in threads),
             *(f"the child process {program.pid}" for program in self._programs),
-            *(f"a socket at {address!r}" for address in _bound_addresses()),
+            *(f"a socket at {address!r}" for address in addresses),
             *(f"a lock on {path}" for path in _locked_files(_descriptors() - self._inherited)),
         ]
-
-    @property
-    def has_programs(self) -> bool:
-        """Whether a child process runs, which would outlive a worker's crash."""
-        return bool(self._programs)
 
     def end_before_exec(self) -> None:
         """End what an exit would end, and what the next import starts again; not on Windows."""
@@ -72,12 +75,14 @@ def _own_threads() -> list[threading.Thread]:
     return [
         thread
         for thread in others
-        if not _is_per_process(getattr(thread, "_target", None) or thread)
+        if not (_is_per_process(getattr(thread, "_target", None) or thread) or _is_idle(thread))
     ]
 
 
-def _has_alarm() -> bool:
-    return sys.platform != "win32" and signal.getitimer(signal.ITIMER_REAL)[0] > 0
+def _is_idle(thread: threading.Thread) -> bool:
+    """Return whether it is a `ThreadPoolExecutor`'s thread that waits for work."""
+    innermost = thread_frames(thread.ident or 0)[:1]
+    return [(module_of(frame), frame.f_code.co_name) for frame in innermost] == [_IDLE_POOL_THREAD]
 
 
 def _instances(cls: type) -> list[Any]:

@@ -52,6 +52,7 @@ _STOPPED = (
     _WINDOWS_CTRL_C,
 )
 """The exit codes after a stop request, also of a worker that was still starting."""
+CANNOT_SUPERVISE = "warning: a supervised worker cannot start, so this process runs the handlers"
 _PARTITIONS = "add partitions=12 to the broker's URL and run `postroom topology --apply`"
 _ORDER_FIXES = {
     "nats": _PARTITIONS,
@@ -96,7 +97,7 @@ class Supervisor:
         if self._failures:
             raise self._failures[0]
 
-    def forward(self, *kinds: signal.Signals) -> None:
+    def forward(self, *kinds: int) -> None:
         """Pass these signals on: their handlers belong in the process that runs the messages."""
         for kind in kinds:
             signal.signal(kind, self._forward)
@@ -160,6 +161,9 @@ class Supervisor:
                 self._failures.append(CannotStart(exit_code, reason, fix="see its error above"))
                 self._stop.set()
                 return
+            if self._launcher.is_bare and worker.process.returncode == 0:
+                self._stop.set()  # the application has stopped what it takes for its only process
+                return
             crashes = crashes + 1 if uptime < _STABLE else 1
             delay = _RESTART.delay(crashes).total_seconds()
             _LOG.warning("%s; restarting it in %.1f s", ending, delay)
@@ -204,7 +208,9 @@ class Supervisor:
     def _cannot_start(self, worker: WorkerProcess) -> bool:
         """Tell an error in the setup from a crash, which a waiting message may cause at once."""
         code = worker.process.returncode or 0
-        failed_early = worker.last_report is None and code > 0 and code not in _STOPPED
+        # An import may also exit with 0 if it finds the process id of the first one in a file.
+        has_failed = self._launcher.is_bare or (code > 0 and code not in _STOPPED)
+        failed_early = worker.last_report is None and has_failed
         return not self._was_ready and (code in _START_ERRORS or failed_early)
 
 

@@ -45,7 +45,8 @@ def is_command_line() -> bool:
     """Return whether this process is the command, and not another program that calls it."""
     program = Path(sys.argv[0])
     name = program.parent.name if program.stem == "__main__" else program.stem
-    return "postroom" in (name, *sys.argv[1:2])  # the second as in `manage.py postroom`
+    # As in `manage.py postroom` and `flask --app shop postroom`.
+    return "postroom" in (name, *sys.argv[1 : None if name == "flask" else 2])
 
 
 class Launcher:
@@ -59,8 +60,8 @@ class Launcher:
         self.environ = dict(os.environ)
         self.arguments = sys.orig_argv[1:]
         """Those of a worker's interpreter."""
-        self.options: Mapping[str, object] = {}
-        """What each worker finds in `Parent.options`."""
+        self.is_bare = False
+        """Whether this process has not imported the application."""
         self.is_implicit = False
         """Whether the user has asked for one process, and so expects the metrics of one."""
         self._directory = Path.cwd()
@@ -93,7 +94,7 @@ class Launcher:
         try:
             with worker_end, worker_requests:
                 descriptors = [worker_end.fileno(), worker_requests.fileno()]
-                options = {**self.options, **options}
+                options["is_bare"] = self.is_bare
                 parent = json.dumps([os.getpid(), descriptors[0], options, descriptors[1]])
                 process = await self._start(parent, [*descriptors, *inherited])
             worker = WorkerProcess(process, requests_writer)

@@ -1,6 +1,7 @@
 """The long-running commands `run`, `relay` and `consume`."""
 
 import asyncio
+import signal
 import sys
 from collections.abc import AsyncIterator, Callable, Sequence
 from contextlib import AbstractAsyncContextManager, asynccontextmanager, nullcontext
@@ -53,6 +54,7 @@ from postroom.cli.runtime import (
 )
 from postroom.cli.serving import run_consumers, run_together
 from postroom.cli.supervisor import (
+    CANNOT_SUPERVISE,
     CannotStart,
     Supervisor,
     export_registry,
@@ -184,7 +186,7 @@ def run_command(  # noqa: PLR0913 - one parameter per option
     elif until_empty:
         factory = _handlers_loop(context, loop)
         done, results = run(_run_until_empty(context, consumers, until, health), factory)
-    elif own_launcher and not own_launcher.has_restarted and _needs_supervisor(context, consumers):
+    elif own_launcher and _needs_supervisor(context, consumers):
         done = _supervise_if_possible(
             context, consumers, own_launcher, health, loop, as_json=as_json
         )
@@ -346,14 +348,14 @@ def _supervise_if_possible(
 
     def restart() -> None:
         effects.end_before_exec()
-        launcher.restart(may_supervise=True)
+        launcher.restart(may_supervise=not launcher.has_restarted)
 
     if effects.descriptions:
         started = ", ".join(effects.descriptions)
         if sys.platform != "win32":
             with delaying_puts():
                 has_put = put_count(None) > 0  # the worker's import would put it again
-                if not (has_put or effects.has_programs):
+                if effects.may_repeat and not (has_put or launcher.has_restarted):
                     restart_now(start_bare_supervisor)
             eprint(
                 _NO_SUPERVISOR.format(f"{started}, and has put a message" if has_put else started)
@@ -361,12 +363,16 @@ def _supervise_if_possible(
             with restarting(restart):
                 return serve(context, consumers, loop=loop, health=health)
         eprint(_STARTED_TWICE.format(started))
+    if launcher.has_restarted:
+        return serve(context, consumers, loop=loop, health=health)
+    if sys.platform != "win32":
+        signal.alarm(0)  # the worker's import sets its own
     launcher.is_implicit = True
     try:
         return run(_supervise(context, consumers, launcher, workers=1, health=health))
     except CannotStart:
         if sys.platform != "win32":
-            eprint("warning: a supervised worker cannot start, so this process runs the handlers")
+            eprint(CANNOT_SUPERVISE)
             launcher.restart()
         raise
 
