@@ -124,8 +124,6 @@ READS = {
     "model_dump": lambda row: row.model_dump(),
     "json": lambda row: json.loads(row.model_dump_json()),
     "vars": lambda row: {name: value for name, value in vars(row).items() if name[0] != "_"},
-    "pickle": lambda row: pickle.loads(pickle.dumps(row)).model_dump(),  # noqa: S301
-    "copy": lambda row: copy.copy(row).model_dump(),
 }
 
 
@@ -177,6 +175,20 @@ def test_a_former_value_does_not_affect_a_write(engine, model, change, expected)
             session.commit()
 
         assert in_session == row.balance == expected
+
+
+@pytest.mark.parametrize("model", [Account, Balance])
+@pytest.mark.parametrize("copy_of", [copy.deepcopy, lambda row: pickle.loads(pickle.dumps(row))])  # noqa: S301
+def test_a_merged_copy_does_not_write_former_values(engine, model, copy_of):
+    with Session(engine) as session:
+        with UsedSessions():
+            row = session.get(model, 1)
+        deposit_and_add_card(engine)
+
+        with Session(engine) as other, other.begin():
+            other.merge(copy_of(row))
+
+        assert row.balance == 150
 
 
 def test_values_from_before_a_commit_do_not_come_back(engine):

@@ -62,8 +62,9 @@ class _ExpiredDict(dict[str, Any]):
         return super().get(name, default)
 
     def __reduce__(self) -> tuple[Any, ...]:
-        """Make its copies plain dictionaries."""
-        return dict, (), None, None, iter(self.items())
+        """Leave them out of a copy, whose `merge` would write them over newer values."""
+        current = (item for item in self.items() if item[0] not in self.expired)
+        return dict, (), None, None, current
 
 
 class FormerValues:
