@@ -19,8 +19,12 @@ IN_SOAK = {
         ids_rules match_ignored_type match_patterns match_routes match_topics match_types
         readiness_status_check retries_expiry retries_on_dead retries_retry_after
     """,
-    # Together they start about two hundred processes.
-    "0.7.0": "guides_features guides_first_steps guides_frameworks guides_with_waits",
+    # Each starts many processes, or takes several seconds.
+    "0.7.0": """
+        details_django details_testing guides_features guides_first_steps guides_frameworks
+        guides_with_waits operating_exit_codes operating_many_outboxes operating_services
+        operating_workers
+    """,
 }
 
 
