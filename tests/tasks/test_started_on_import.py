@@ -74,15 +74,16 @@ EFFECTS = {
     "thread": THREAD,
     "timer": "timer = threading.Timer(600, print); timer.daemon = True; timer.start()",
     "metrics": "import prometheus_client; prometheus_client.start_http_server(0, '127.0.0.1')",
-    "port": "server = socket.create_server(('127.0.0.1', 0))",
-    "flock": "lock = open('lock', 'w'); fcntl.flock(lock, fcntl.LOCK_EX)",
-    "lockf": "lock = open('lock', 'w'); fcntl.lockf(lock, fcntl.LOCK_EX)",
+    "thread and lock": f"{THREAD}; lock = open('lock', 'w'); fcntl.flock(lock, fcntl.LOCK_EX)",
     "alarm": "signal.signal(signal.SIGALRM, print); signal.alarm(600)",
 }
 PUT = "with app.begin() as session: app.put(session, Message(type='t', payload=b''))"
 NOT_REPEATABLE = {
+    "port": "server = socket.create_server(('127.0.0.1', 0))",
+    "flock": "lock = open('lock', 'w'); fcntl.flock(lock, fcntl.LOCK_EX)",
+    "lockf": "lock = open('lock', 'w'); fcntl.lockf(lock, fcntl.LOCK_EX)",
     "busy pool": "pool = futures.ThreadPoolExecutor(); pool.submit(threading.Event().wait, 600)",
-    "unix socket": "server = socket.socket(socket.AF_UNIX); server.bind('socket')",
+    "unix socket": f"{THREAD}; server = socket.socket(socket.AF_UNIX); server.bind('socket')",
     "put": f"{THREAD}\n{PUT}",
     "program": "atexit.register(subprocess.Popen(['sleep', '600']).kill)",
     "process": "multiprocessing.Process(target=time.sleep, args=(600,), daemon=True).start()",
@@ -288,7 +289,7 @@ async def test_the_supervisor_forwards_a_signal_that_the_application_handles(on_
 @pytest.mark.parametrize("effect", ["port", "flock", "blocks the exit"])
 async def test_the_process_replaces_itself_and_leaves_no_child(producer, effect):
     on_import = [
-        EFFECTS.get(effect, "atexit.register(time.sleep, 600)"),
+        NOT_REPEATABLE.get(effect, "atexit.register(time.sleep, 600)"),
         "note('programs', subprocess.Popen(['sleep', '600']).pid)",
         "atexit.register(note, 'exits')",
     ]

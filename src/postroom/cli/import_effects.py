@@ -38,11 +38,12 @@ class ImportEffects:
         self._programs = _running_programs()
         threads, addresses = _own_threads(), _bound_addresses()
         self.may_repeat = (
-            not self._programs  # they would outlive a worker's crash
+            bool(threads)  # a port or a lock alone is how a program keeps to one process
+            and not self._programs  # they would outlive a worker's crash
             and all(thread.daemon for thread in threads)  # an exit would wait for the others
             and not any(isinstance(address, str) for address in addresses)  # their files stay
         )
-        """Whether `exec` ends all of it, so that a worker can import the application again."""
+        """Whether `exec` may end all of it, so that a worker imports the application again."""
         self.descriptions = [
             *(f"the thread {thread.name!r}" for thread in threads),
             *(f"the child process {program.pid}" for program in self._programs),
