@@ -309,6 +309,19 @@ def a_worker_that_stops_just_after_an_outage_records_its_counts():
     assert journal.reports["mail"].skipped == 1, journal.reports
 
 
+@case
+def a_frozen_call_that_has_become_stale_commits_nothing_without_its_lane():
+    """Reduced from seed 9400884. A peer has dead-lettered it, and has handled later versions."""
+    for number in (0, 1):
+        steps = [
+            put(3, 3, keys="a", behaviour=(0, "hangs-once")),
+            Step(5, "freeze", {"number": number, "seconds": 14}),
+            Step(6, "cancel", {"consumer": "mail", "waiting": False, "seconds": 0}),
+        ]
+        journal = play([consumer(versions="ignore-stale")], steps, processes=2)
+        assert [label for _, label in journal.effects] == ["m2", "m3"], journal.effects
+
+
 def main():
     names = [name for name in sys.argv[1:] if name != "--trace"]
     chosen = [function for function in CASES if not names or function.__name__ in names]

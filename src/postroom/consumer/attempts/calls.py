@@ -248,6 +248,9 @@ class Calls:
             guard = await self._deduplicator.mark(
                 transaction, message, is_head=is_head, may_be_locked=attempt.is_recovered
             )
+            if guard is Result.STALE and puts is not None and attempt.leased is not None:
+                # A stale call commits its inbox row too, which only its owner may do.
+                await self._require_lanes(transaction, [attempt.leased.row])
             if isinstance(guard, Result):
                 return guard
             if puts is None:
