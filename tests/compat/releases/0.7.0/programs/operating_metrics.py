@@ -127,16 +127,16 @@ CODES = {"broker_down", "consumer_behind", "dead_letters", "message_too_old", "n
 class Broker(MemoryBroker):
     is_down = False
 
-    def _require_server(self):
+    def require_server(self):
         if self.is_down:
             raise BrokerUnavailable("the broker is down")
 
     async def ping(self):
-        self._require_server()
+        self.require_server()
         return await super().ping()
 
     async def queues(self):
-        self._require_server()
+        self.require_server()
         return await super().queues()
 
     async def publish(self, messages, *, timeout):
