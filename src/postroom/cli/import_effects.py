@@ -41,7 +41,7 @@ class ImportEffects:
             bool(threads)  # a port or a lock alone is how a program keeps to one process
             and not self._programs  # they would outlive a worker's crash
             and all(thread.daemon for thread in threads)  # an exit would wait for the others
-            and not any(isinstance(address, str) for address in addresses)  # their files stay
+            and not any(isinstance(address, str) for address in addresses)  # Unix socket files stay
         )
         """Whether `exec` may end all of it, so that a worker imports the application again."""
         self.descriptions = [

@@ -121,12 +121,12 @@ def note_write(connection: object, store: object, messages: Iterable[Message]) -
 
 
 def last_commit(session: Session) -> LastCommit:
-    """Return what tells whether a lost put is logged here, also after the session is freed."""
+    """Return the record of the session's last commit; it stays valid after the session is freed."""
     return getattr(session, _COMMIT, None) or LastCommit(logs_late_puts=False)
 
 
 def note_failure(session: object) -> None:
-    """Excuse its puts: a framework has caught an exception, and will close the session later."""
+    """Do not report the session's late puts: a framework has caught an exception of the request."""
     _forget(sync_target(session))
 
 
@@ -225,7 +225,7 @@ async def _current_exception() -> BaseException | None:
 
 
 def _exception_in_exit(task: "asyncio.Task[Any] | None") -> BaseException | None:
-    """Return the one by which it leaves an `async with`; another task does the closing."""
+    """Return the exception with which the task leaves an `async with`; another task closes."""
     awaited: object = None if task is None else task.get_coro()
     while (frame := getattr(awaited, "cr_frame", None)) is not None:
         if frame.f_code.co_name == "__aexit__":

@@ -163,7 +163,8 @@ def run_command(  # noqa: PLR0913 - one parameter per option
     if parent := Parent.of_this_process():
         consumers = consumers_to_run(context, paths)
         if parent.is_bare:
-            with restarting(lambda: None):  # the supervisor does it
+            # The supervisor starts the next worker, but only after this one has exited.
+            with restarting(lambda: None):
                 serve(context, consumers, loop=loop, parent=parent, health=health)
         else:
             serve(context, consumers, loop=loop, parent=parent, limits=limits)
