@@ -13,6 +13,7 @@ from uuid import uuid4
 import pytest
 from confluent_kafka.admin import (
     AclBinding,
+    AclBindingFilter,
     AclOperation,
     AclPermissionType,
     AdminClient,
@@ -23,7 +24,13 @@ from confluent_kafka.admin import (
 from postroom.broker import Destination, Source
 from postroom.brokers.kafka import KafkaBroker
 from postroom.brokers.kafka.poller import Poller
-from postroom.errors import BrokerError, BrokerUnavailable, OutcomeUnknown, RefusedForNow
+from postroom.errors import (
+    BrokerError,
+    BrokerUnavailable,
+    InvalidOperation,
+    OutcomeUnknown,
+    RefusedForNow,
+)
 from postroom.lab.servers.kafka import KafkaServer, any_server
 from postroom.testing.conformance._deadline import answered_within
 from tests.brokers.kafka.fixtures import (
@@ -343,6 +350,34 @@ async def test_without_the_right_to_write_only_that_topic_is_refused(
     assert kinds(results) == [RefusedForNow, None]
     assert "no permission to write" in str(results[0])
     assert ids(own_kafka.servers, closed) == []
+
+
+@pytest.mark.parametrize(
+    ("kind", "suffix", "fix"),
+    [
+        (ResourceType.GROUP, "", "grant Delete on that group"),
+        (ResourceType.TOPIC, ".dead", "grant Read and Delete on that topic"),
+    ],
+)
+async def test_dropping_a_group_names_the_missing_permission(own_kafka, kind, suffix, fix):
+    admin, group = AdminClient({"bootstrap.servers": own_kafka.servers}), uuid4().hex
+    make_topic(own_kafka.servers, f"{group}.dead")
+    operation = AclOperation.DESCRIBE if suffix else AclOperation.READ
+    resource = (kind, group + suffix, ResourcePatternType.LITERAL)
+    grant = (*resource, "User:clerk", "*", operation, AclPermissionType.ALLOW)
+    for future in admin.create_acls([AclBinding(*grant)]).values():
+        future.result(20)
+    await until(lambda: admin.describe_acls(AclBindingFilter(*grant)).result(20))
+    broker = KafkaBroker(f"kafka://clerk:clerk-secret@127.0.0.1:{own_kafka.server.sasl_port}")
+
+    await broker.open()
+    try:
+        with pytest.raises(InvalidOperation) as raised:
+            await broker.drop_group(group)
+    finally:
+        await broker.close()
+
+    assert raised.value.fix == fix
 
 
 async def test_a_user_who_may_only_write_publishes_without_a_comparison(

@@ -17,10 +17,10 @@ from contextlib import AbstractAsyncContextManager, aclosing, asynccontextmanage
 from dataclasses import replace
 from datetime import datetime, timedelta
 from functools import partial
-from typing import Any, TypeVar, TypeVarTuple
+from typing import Any, Literal, TypeVar, TypeVarTuple
 from urllib.parse import parse_qsl
 
-from confluent_kafka import KafkaException
+from confluent_kafka import KafkaError, KafkaException
 
 from postroom._internal.clock import check_span, span, to_micros
 from postroom._internal.store_clock import store_now
@@ -65,14 +65,14 @@ from postroom.brokers.kafka.partition import (
 from postroom.brokers.kafka.partitioner_check import PartitionerCheck
 from postroom.brokers.kafka.partitioners import not_compared
 from postroom.brokers.kafka.publisher import Deadline, Publisher
-from postroom.brokers.kafka.scan import is_truncated, read_samples, scan
+from postroom.brokers.kafka.scan import count_dead_letters, is_truncated, read_samples, scan
 from postroom.brokers.kafka.start import StartPlan, commit_before_joining, plan_start
 from postroom.brokers.kafka.subscription import Subscription
 from postroom.brokers.kafka.topics import Topic, TopicAdmin, is_missing
 from postroom.brokers.kafka.url import parse
 from postroom.brokers.security import check_security
 from postroom.diagnostics import Problem
-from postroom.errors import BrokerError, BrokerUnavailable, SettingsError
+from postroom.errors import BrokerError, BrokerUnavailable, InvalidOperation, SettingsError
 from postroom.message import Message
 
 T = TypeVar("T")
@@ -400,6 +400,56 @@ class KafkaBroker:
         """Return each group's lag and its age by topic, and the size of its dead-letter topic."""
         backlogs = await asyncio.gather(*(self._backlog(*group) for group in groups.items()))
         return [queue for queues in backlogs for queue in queues]
+
+    async def drop_group(self, group: str, topics: Sequence[str] | None = None) -> int:
+        """Delete a stopped group and its dead-letter topic; return its lag and dead letters.
+
+        With `topics` it does nothing, because the client cannot delete a part of a group's offsets.
+        Raises InvalidOperation if the group is another team's, has members or may not be deleted.
+        """
+        if foreign := self._names.sources.of(group).group:
+            raise InvalidOperation(
+                f"the group {foreign!r} belongs to another application",
+                fix="tell its owner that the group is no longer used",
+            )
+        if topics is not None:
+            return 0
+        # This also waits for the group's coordinator, without which the admin client can crash.
+        lag = sum(queue.ready for queue in await self._backlog(group, ()))
+        letters = await self._count_dead_letters(group)
+        await self._delete("group", self._names.group(group))
+        if letters is not None:
+            await self._delete("topic", self._names.dead(group))
+        return lag + (letters or 0)
+
+    async def _count_dead_letters(self, group: str) -> int | None:
+        """Return None if the group has no dead-letter topic; another topic may have that name."""
+        name = self._names.dead(group)
+        if self._names.sources.is_foreign(name):
+            return None
+        readable, errors = await self._describe([name])
+        if errors:
+            if is_missing(errors[name]) or not self._names.writes_dead_letters.get(group, True):
+                return None
+            raise InvalidOperation(errors[name].reason, fix="grant Read and Delete on that topic")
+        config = self._consumer_config(group, prefetch=1)
+        count = await _in_thread(count_dead_letters, config, readable[name], group, self._timeout)
+        # Only its unlimited retention identifies an empty one.
+        return None if count == 0 and not await self.kept_forever([name]) else count
+
+    async def _delete(self, kind: Literal["group", "topic"], name: str) -> None:
+        if (error := await self._admin().delete(kind, name)) is None:
+            return
+        if error.code() == KafkaError.NON_EMPTY_GROUP:
+            raise InvalidOperation(
+                f"the group {name!r} still has members",
+                fix="stop its workers; one that was killed stays a member for its "
+                f"session_timeout ({span(timedelta(seconds=self._session_timeout))})",
+            )
+        problem = f"the {kind} {name!r} was not deleted: {describe(error)}"
+        if "AUTHORIZATION" in error.name():
+            raise InvalidOperation(problem, fix=f"grant Delete on that {kind}")
+        raise BrokerUnavailable(problem)
 
     async def scan(self, topic: str, *, since: datetime) -> AsyncGenerator[Sequence[Published]]:
         """Yield the topic's records from that time to its current end. Raises BrokerError."""

@@ -4,13 +4,13 @@ from collections.abc import Mapping, Sequence
 from typing import Any
 
 from postroom.brokers.client import CLOSED
-from postroom.brokers.kafka.mapping import OFFSET, PARTITION, RESERVED, TOPIC, Record
+from postroom.brokers.kafka.mapping import OFFSET, PART, PARTITION, RESERVED, TOPIC, Record
 from postroom.brokers.kafka.publisher import Deadline, Publisher
 from postroom.brokers.kafka.topics import TopicAdmin
 from postroom.errors import BrokerError, BrokerUnavailable, RefusedForGood
 from postroom.message import SENSITIVE
 
-PART, PARTS = "postroom-part", "postroom-parts"
+PARTS = "postroom-parts"
 TRUNCATED = "postroom-truncated"
 
 _TIMEOUT = 10.0

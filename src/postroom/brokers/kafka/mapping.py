@@ -31,6 +31,7 @@ Releases up to 0.5 would refuse to forward a message with a new header that star
 # Extra headers of a dead letter: its origin and the reason.
 TOPIC, PARTITION, OFFSET = "postroom-topic", "postroom-partition", "postroom-offset"
 REASON, DIED_AT, GROUP = "postroom-reason", "postroom-died-at", "postroom-group"
+PART = "postroom-part"
 
 RESERVED = frozenset(
     {ID, TYPE, CONTENT_TYPE, VERSION, DELIVER_AT, EXPIRES_AT, HEADERS, DIGEST}

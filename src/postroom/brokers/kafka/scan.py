@@ -15,7 +15,9 @@ from postroom.abilities.external import Published
 from postroom.broker import Sample
 from postroom.brokers.kafka.errors import describe, error_of
 from postroom.brokers.kafka.mapping import (
+    GROUP,
     ID,
+    PART,
     headers_of,
     message_of,
     native_id_of,
@@ -57,6 +59,19 @@ def is_truncated(config: Mapping[str, Any], topic: Topic, since_ms: int, timeout
     """Return whether a partition has lost all records before that time, and so maybe later ones."""
     recent, retained = (_offset_ranges(config, topic, ms, timeout) for ms in (since_ms, 0))
     return any(0 < recent[key].start <= retained[key].start for key in recent.keys() & retained)
+
+
+def count_dead_letters(
+    config: Mapping[str, Any], topic: Topic, group: str, timeout: float
+) -> int | None:
+    """Return the topic's size, or None unless its first records are the group's dead letters."""
+    with closing(Consumer(dict(config))) as consumer:
+        retained = retained_offsets(consumer, topic.keys, timeout)
+    for record in read_records(config, {key: offsets[:1] for key, offsets in retained.items()}):
+        headers = dict(headers_of(record.headers))
+        if headers.get(GROUP) != group.encode() and PART not in headers:
+            return None
+    return sum(map(len, retained.values()))
 
 
 def read_samples(

@@ -1,4 +1,4 @@
-"""Describe and create topics through the admin client, and cache their metadata."""
+"""Describe, create and delete topics through the admin client, and cache their metadata."""
 
 import asyncio
 import time
@@ -7,7 +7,7 @@ from concurrent.futures import Future
 from contextlib import suppress
 from dataclasses import dataclass
 from traceback import clear_frames
-from typing import Any, TypeVar
+from typing import Any, Literal, TypeVar
 from weakref import WeakSet
 
 from confluent_kafka import KafkaError, KafkaException, TopicCollection, Uuid
@@ -35,6 +35,7 @@ chose for admin requests, although the others are up.
 """
 _NO_ID = str(Uuid(0, 0))
 _MISSING = frozenset({KafkaError.UNKNOWN_TOPIC_OR_PART, KafkaError.TOPIC_EXCEPTION})
+_GONE = _MISSING | {KafkaError.GROUP_ID_NOT_FOUND}
 _FORBIDDEN = frozenset({KafkaError.TOPIC_AUTHORIZATION_FAILED})
 
 
@@ -208,6 +209,18 @@ class TopicAdmin:
         for name, future in futures.items():
             made[name] = await self._await_result(client, future, 12)
         return made
+
+    async def delete(self, kind: Literal["group", "topic"], name: str) -> KafkaError | None:
+        """Delete a consumer group or a topic; return the error, or None if it is gone."""
+        client = await self._get_client(10)
+        method = (
+            AdminClient.delete_topics if kind == "topic" else AdminClient.delete_consumer_groups
+        )
+        futures: dict[str, Future[Any]] = await self._submit(
+            lambda: method(client.admin, [name], request_timeout=10)
+        )
+        error = await self._await_result(client, futures[name], 12)
+        return None if error is None or error.code() in _GONE else error
 
     async def _fetch(
         self, names: Sequence[str], timeout: float, *, to_read: bool
