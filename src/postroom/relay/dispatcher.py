@@ -84,6 +84,7 @@ class Dispatcher(RouteWorker):
         self._in_flight = InFlight(max_rounds=options.overlap, by_row=route.pipelined_keys)
         self._size = BatchSize(store, options)
         self._unsettled: list[_Unsettled] = []
+        self._pause_changes = 0
         self._caught_up_at: float | None = None
         """When a read of all lanes found no backlog; None if there may be one."""
         self._unread: set[int] = set()
@@ -158,6 +159,9 @@ class Dispatcher(RouteWorker):
         if not lanes:
             self._suspend()
             return Step()
+        if self._pause_changes != self.leases.pause_changes:
+            self._pause_changes = self.leases.pause_changes
+            self._publisher.expire_metadata()  # operators add partitions during a pause
         done = Step(ready=await self.sweeper.sweep(lanes, self._in_flight.lane_numbers))
         if new_lanes is not None and not done.ready and self._are_other_lanes_polled():
             entries = await self._read_new(lanes, new_lanes)

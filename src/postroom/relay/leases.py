@@ -64,6 +64,8 @@ class LaneLeases:
         """The owned lanes whose previous owner may have died."""
         self.pauses: dict[str, PauseState] = {}
         """By route; each renewal updates them."""
+        self.pause_changes = 0
+        """How many renewals have found a new pause, or the end of one."""
 
     @property
     def surplus(self) -> int:
@@ -165,6 +167,7 @@ class LaneLeases:
             self._observers.emit(Renewed(relay=self._relay, remaining=remaining))
             acquired = self._replace(lanes, lapsed=lapsed)
             toggled = self._update_pauses(reachable, pauses_before)
+            self.pause_changes += toggled
             usable_again = lapsed or had_unconfirmed
             return acquired or toggled or usable_again or self.surplus != had_surplus
 

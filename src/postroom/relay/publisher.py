@@ -5,7 +5,7 @@ The destination is a `Carrier`, usually a broker.
 
 import time
 from collections import deque
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import replace
 from datetime import timedelta
 from functools import partial
@@ -106,6 +106,7 @@ class BrokerCarrier:
             self._publish = partial(broker.publish_to, route.destination, pipelined=pipelined)
         self._checks_fields = isinstance(broker, FieldCarrier)
         self._is_pipelined = pipelined
+        self.expire_metadata: Callable[[], None] = getattr(broker, "_expire_metadata", lambda: None)
 
     @property
     def stops_key(self) -> bool:
@@ -237,6 +238,11 @@ class BatchPublisher:
     def lease_expired(self) -> bool:
         """Whether the lease has expired, so that nothing may be sent."""
         return self._leases.remaining <= 0
+
+    def expire_metadata(self) -> None:
+        """Make a driver that caches partition counts read them again before its next publish."""
+        if isinstance(self._carrier, BrokerCarrier):
+            self._carrier.expire_metadata()
 
     async def ping(self) -> BrokerError | None:
         """Probe the broker; return None if a publish can succeed now, otherwise the error."""

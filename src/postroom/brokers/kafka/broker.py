@@ -262,6 +262,11 @@ class KafkaBroker:
                     await self._declare_topics({message.topic for message in messages})
         return await publisher.publish(messages, deadline)
 
+    def _expire_metadata(self) -> None:
+        """Read the partition counts again before the next publish; a relay calls it at a resume."""
+        if self._topics is not None:
+            self._topics.invalidate_all()
+
     def check_fields(self, message: Message, destination: Destination | None = None) -> None:
         """Raise RefusedForGood, naming a broker field that a record cannot have."""
         del destination  # a Kafka route has only a topic

@@ -73,6 +73,7 @@ class BatchProducer:
         self.batch_bytes = batch_bytes
         self.lifetime = lifetime
         self.unbatched = unbatched
+        self.created_at = time.monotonic()
         self.broken = False
         """Whether this producer is unusable and must be replaced."""
         self._reports_complete = True

@@ -41,6 +41,8 @@ _SENDING, _RETURNING = 0.9, 0.97
 """The fractions of the timeout at which sending stops, and at which the call returns."""
 _CHECKING = 0.1
 """The fraction of the remaining time for which a call may wait for the partitioner check."""
+_IDLE_AFTER = 10.0
+"""Seconds without a call after which the next one reads the partition counts again."""
 
 
 class Deadline(NamedTuple):
@@ -99,6 +101,8 @@ class Publisher:
         self._stopped = threading.Event()
         self._probe_first = False
         """Whether the last call had an unknown outcome, so that the next one probes first."""
+        self._called_at = self._resized_at = time.monotonic()
+        self._partitions: dict[str, int] = {}
 
     async def close(self) -> None:
         """Disconnect; messages in flight get OutcomeUnknown."""
@@ -121,11 +125,13 @@ class Publisher:
     ) -> list[BrokerError | None]:
         """Send records that are already encoded; `keys` are their ordering keys."""
         names = {one.topic for one in records if isinstance(one, Record)}
+        self._expire_if_idle()
         try:
             if self._probe_first:
                 await self._topics.ping(deadline.sending - time.monotonic())
             topics = await self._topics.describe_topics(names, deadline.sending - time.monotonic())
             writable = [topic for topic in topics.values() if isinstance(topic, Topic)]
+            self._follow_partitions(writable)
             await self._check_partitioner(writable, deadline)
         except BrokerUnavailable as error:
             return [error] * len(records)
@@ -157,6 +163,22 @@ class Publisher:
                 # The topic may have been deleted, and librdkafka would wait for it to reappear.
                 self._topics.invalidate(item.record.topic)
         return found
+
+    def _expire_if_idle(self) -> None:
+        previous, self._called_at = self._called_at, time.monotonic()
+        if self._called_at - previous > _IDLE_AFTER:
+            self._topics.invalidate_all()
+
+    def _follow_partitions(self, topics: Sequence[Topic]) -> None:
+        """Replace the producers if a topic has grown: each would keep its old count for 30 s."""
+        for topic in topics:
+            if self._partitions.setdefault(topic.name, topic.partitions) != topic.partitions:
+                self._partitions[topic.name] = topic.partitions
+                with self._lock:
+                    outdated, self._idle, self._resized_at = self._idle, [], time.monotonic()
+                for producer in outdated:
+                    producer.broken = True
+                    self._release(producer)
 
     async def _check_partitioner(self, writable: list[Topic], deadline: Deadline) -> None:
         if self._partitioner_check is None:
@@ -305,7 +327,8 @@ class Publisher:
 
     def _release(self, producer: BatchProducer) -> None:
         with self._lock:
-            if not producer.broken and not self._stopped.is_set():
+            is_usable = not producer.broken and producer.created_at >= self._resized_at
+            if is_usable and not self._stopped.is_set():
                 self._idle.append(producer)
                 return
         # Destroying a producer joins its threads, which must not delay the results.

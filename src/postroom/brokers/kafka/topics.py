@@ -189,6 +189,10 @@ class TopicAdmin:
         """Remove a topic from the cache."""
         self._cache.pop(name, None)
 
+    def invalidate_all(self) -> None:
+        """Empty the cache."""
+        self._cache.clear()
+
     async def create(
         self, names: Mapping[str, Mapping[str, str]], *, partitions: int, replication: int
     ) -> dict[str, KafkaError | None]:
