@@ -28,11 +28,13 @@ class RoutePart:
     """Whether only a message class leads to it, which the service may never put."""
 
 
-async def unsent_rows(store: Store, routes: Iterable[Route]) -> list[Entry]:
+async def unsent_rows(
+    store: Store, routes: Iterable[Route], states: Sequence[State] = _UNSENT
+) -> list[Entry]:
     """Return a sample of the rows that these routes have yet to publish, without payloads."""
     rows = []
     for route in routes:
-        for state in _UNSENT if route.uses_broker else ():
+        for state in states if route.uses_broker else ():
             query = Query(states=[state], route=route.name)
             for row in await store.find(query, limit=_ROWS_PER_STATE):
                 message = replace(row.message, payload=b"")

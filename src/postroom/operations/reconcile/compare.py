@@ -10,6 +10,7 @@ from postroom.consumer import Consumer
 from postroom.errors import ConsumerNotFound, InvalidOperation
 from postroom.operations.history import AuditHistory
 from postroom.operations.notices import Notice
+from postroom.operations.old_topics import SentToOldTopics
 from postroom.operations.reconcile.account import Account
 from postroom.operations.reconcile.model import ConsumerBalance, Reconciliation
 from postroom.operations.selection import Selection, matching_sent, with_spellings
@@ -40,12 +41,13 @@ async def compare(
         for inbox in [sources.inbox(consumer.name)]
     ]
     seqs, selection = await outbox.sent_seqs(selection.since), with_spellings(selection)
-    position, sent = seqs.start, 0
+    position, sent, old_topics = seqs.start, 0, SentToOldTopics(sources, consumers)
     while position < seqs.stop and (page := await outbox.sent_rows(position, limit=_PAGE)):
         rows = matching_sent(page, selection)
         async with task_group() as group:
             for account in accounts:
                 group.create_task(account.add(rows))
+        await old_topics.add(rows)
         if len(rows) < len(page):
             left_out = set(page).difference(rows)
             for account in accounts:
@@ -58,6 +60,7 @@ async def compare(
             group.create_task(account.close(include_in_flight=include_in_flight))
             for account in accounts
         ]
+    await old_topics.warn()
     await _note_gaps(sources)
     warn_of_sensitive(sources, consumers, verb="compared")
     pruned_before = _note_prune(sources, histories[sources.main].sent_cutoff, selection.since)

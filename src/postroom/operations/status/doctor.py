@@ -28,6 +28,7 @@ from postroom.errors import (
 from postroom.message import Entry
 from postroom.operations.groups import introduce, is_own_group, published_topic
 from postroom.operations.history import PruneCutoff, prune_cutoffs
+from postroom.operations.old_topics import unsent_to_old_topics
 from postroom.operations.passive import can_browse, ping
 from postroom.operations.sources import Database, Sources
 from postroom.operations.status import advice, skips
@@ -228,6 +229,9 @@ class Checker:
             self._add(Finding(about="pruning", problem=notice.message, fix=fix, severity="note"))
         for name, database in usable.items():
             await self._collect(name, self._old_rows(database))
+        with suppress(StoreError):  # the checks of the store report it
+            stores = [database.store for database in usable.values()]
+            self._findings += await takeover_warnings(stores, known_to(sources))
 
     async def _old_rows(self, database: Database) -> AsyncIterator[Finding | None]:
         store, retention = database.store, self._postroom.settings.retention
@@ -254,6 +258,8 @@ class Checker:
             with suppress(StoreError):  # the checks of the store report it
                 with_rows = [route for route in routes if route.name in self._routes_with_rows]
                 self._unsent_rows = await unsent_rows(self._postroom.store, with_rows)
+                async for finding in unsent_to_old_topics(self._sources, self._unsent_rows):
+                    self._add(finding)
             self._findings += older_relays(status.relays, routes, self._unsent_rows)
             self._health = [health for health in status.findings if health.severity == "problem"]
             self._findings += [health for health in status.findings if health.severity != "problem"]
