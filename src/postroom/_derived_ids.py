@@ -16,6 +16,8 @@ from postroom.statement import Statement
 
 REPROCESS = "postroom-reprocess"
 """The header that counts how often an operator has had a stored message reprocessed."""
+MOVED_FROM = "postroom-moved-from"
+"""The header with the first consumer of a moved message, for its idempotency keys and puts."""
 _VERSION_GROUP = "8000"
 """UUID version 8, which has no time: the cause's time would misstate a follow-up's order."""
 _NO_CAUSE = "derive_ids cannot tell which message of a batch caused a put"
@@ -52,7 +54,8 @@ class DerivedIds:
         self.consumer = consumer
         self.is_default = is_default
         """Whether `derive_ids` is unset; only puts in the handler's transaction then get them."""
-        self._origin = (consumer, tenant, cause.id, cause.headers.get(REPROCESS))
+        first_consumer = cause.headers.get(MOVED_FROM, consumer)
+        self._origin = (first_consumer, tenant, cause.id, cause.headers.get(REPROCESS))
         self.by_content = by_content
         self._ordinals: defaultdict[Identity, Iterator[int]] = defaultdict(count)
 

@@ -141,6 +141,18 @@ class Positioned(Protocol):
         ...
 
 
+class Dated(Protocol):
+    """A delivery from a broker that gives a new group the messages of the past (optional).
+
+    `postroom move` skips those that are older than the inbox of their former consumer.
+    """
+
+    @property
+    def published_at(self) -> datetime | None:
+        """When the broker got the message."""
+        ...
+
+
 class Assigned(Protocol):
     """A delivery from a part of a topic that the broker assigns to one process (optional).
 

@@ -7,7 +7,7 @@ from contextvars import ContextVar
 from functools import wraps
 from typing import ParamSpec, TypeVar
 
-from postroom._derived_ids import REPROCESS, DerivedIds, current_ids
+from postroom._derived_ids import MOVED_FROM, REPROCESS, DerivedIds, current_ids
 from postroom.errors import printable
 from postroom.message import REPLAY, Message, is_sensitive
 
@@ -31,7 +31,7 @@ TraceHeaders = tuple[str, str]
 _TASK_LABELS = frozenset({"task-tick", "task-error", "task-key"})
 _LABELS = _TASK_LABELS.union(
     {"postroom-seq", "postroom-epoch", "postroom-cloudevent", OUTBOX, REPLAY, REPROCESS},
-    {POSITION, DESTINATION},
+    {POSITION, DESTINATION, MOVED_FROM},
 )
 """Headers that Postroom adds to one message; they must not be copied to another."""
 _EVENT_ID = "ce-id"

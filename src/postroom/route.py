@@ -31,6 +31,12 @@ def local_type(consumer: str, kind: str) -> str:
     return f"{_LOCAL}{consumer}:{kind}"
 
 
+def retyped(message_type: str, old: str, new: str) -> str:
+    """Return the type that a message of one consumer has at another; only local types differ."""
+    name = message_type.removeprefix(f"{_LOCAL}{old}:")
+    return message_type if name == message_type else f"{_LOCAL}{new}:{name}"
+
+
 def task_name(message_type: str) -> str | None:
     """Return the NAME in a task's type `postroom:CONSUMER:NAME`; a hook's is `NAME:failed`."""
     if not message_type.startswith(_LOCAL):

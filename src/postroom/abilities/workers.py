@@ -2,7 +2,7 @@
 
 import hashlib
 from collections.abc import Collection, Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from datetime import datetime, timedelta
 from typing import Literal, NamedTuple, Protocol, runtime_checkable
 
@@ -81,6 +81,31 @@ class HandlerStats:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
+class TypeHistory:
+    """When a consumer's workers had a handler for one type."""
+
+    type: str
+    handler: str
+    first_at: datetime
+    last_at: datetime
+    ids_until_at: datetime
+    """A later inbox row is not from this handler; an ignored message gets one too."""
+    last_success_at: datetime | None = None
+    is_given_up: bool = False
+    """Whether a later worker has started without the handler."""
+
+    def shifted(self, offset: timedelta) -> "TypeHistory":
+        """Return it with the times of a clock that is ahead by `offset`."""
+        return replace(
+            self,
+            first_at=self.first_at + offset,
+            last_at=self.last_at + offset,
+            ids_until_at=self.ids_until_at + offset,
+            last_success_at=self.last_success_at and self.last_success_at + offset,
+        )
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
 class SkipCount:
     """The deliveries of one type that ended without an effect, for one reason."""
 
@@ -146,6 +171,8 @@ class Worker:
     effects: int | None = None
     """How many messages took effect; None for a release that does not count skips."""
     last_effect_at: datetime | None = None
+    history: Sequence[TypeHistory] = ()
+    """That of the ended workers that it has deleted."""
 
     @property
     def effect_count(self) -> int:

@@ -424,7 +424,7 @@ class Postroom(DeclaresTasks):
         broker = self.broker_of(prepared)
         if prepared.broker == DEFAULT_BROKER:
             self._resources.warn(self.implicit_broker())
-        await self._runner.run_consumer(prepared, broker, stop)
+        await self._runner.run_consumer(prepared, broker, stop, self.consumers)
 
     def implicit_broker(self) -> "checks.Finding | None":
         """Return a warning if a database server is paired with the default local broker file."""

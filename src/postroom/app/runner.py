@@ -16,6 +16,7 @@ from postroom.checks.broker import needs_broker, uses_default_broker
 from postroom.checks.consumer import FirstEffect, at_start, grace_exceeded, mismatch_after_commit
 from postroom.checks.finding import Finding
 from postroom.checks.store import server_findings
+from postroom.checks.takeovers import takeover_warnings
 from postroom.consumer import Consumer
 from postroom.errors import StoreError, StoreUnavailable
 from postroom.events import Event, Observer, Paused, Published
@@ -26,11 +27,13 @@ from postroom.process.signals import stopped_by_signals
 from postroom.process.watchdog import watching_loop
 from postroom.relay import Relay
 from postroom.relay.names import unique_name
+from postroom.store import Store
 
 Run = Callable[[asyncio.Event], Coroutine[None, None, None]]
 """Works until the event is set."""
 
 _HOUR = 3600.0
+_TAKEOVER_CHECK_SECONDS = 2.0
 _GRACE_POLL = 0.25
 """Seconds between two checks whether a stop without a time limit has got one."""
 _DRAIN = timedelta(seconds=5)
@@ -144,9 +147,14 @@ class Runner:
             await asyncio.sleep(_HOUR)
 
     async def run_consumer(
-        self, consumer: Consumer, broker: Broker | None, stop: asyncio.Event
+        self,
+        consumer: Consumer,
+        broker: Broker | None,
+        stop: asyncio.Event,
+        application: Sequence[Consumer] = (),
     ) -> None:
-        """Run a configured consumer until `stop` is set."""
+        """Run a configured consumer until `stop` is set; `application` has all consumers."""
+        await unless_stopped(self._warn_of_takeovers(consumer, application), stop)
         accepted_losses.set(self._resources.settings.health.accept_losses)
         first_commit = FirstEffect(consumer)
         consumer = consumer.within(observers=[first_commit])
@@ -163,6 +171,14 @@ class Runner:
             await self._consume(consumer, broker, stop)
             for watcher in watchers:
                 cancel_until_done(watcher)
+
+    async def _warn_of_takeovers(self, consumer: Consumer, application: Sequence[Consumer]) -> None:
+        """Not in the background like the other checks, because it must precede the first effect."""
+        stores = [consumer.store] if isinstance(consumer.store, Store) else []
+        with suppress(Exception):  # the consumer reports an outage itself
+            async with timeout_after(_TAKEOVER_CHECK_SECONDS):
+                for finding in await takeover_warnings(stores, [consumer], application):
+                    self._resources.warn(finding)
 
     async def _consume(
         self, consumer: Consumer, broker: Broker | None, stop: asyncio.Event

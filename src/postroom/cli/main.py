@@ -4,6 +4,7 @@ from postroom.cli.commands import (
     audit,
     cancel,
     console,
+    consumers,
     dead,
     debezium,
     dev,
@@ -37,5 +38,5 @@ app.add_typer(dead.app, name="dead")
 app.add_typer(held.app, name="held")
 for part in (pause.app, replay.app, waiting.app, cancel.app, prune.app, erase.app):
     app.add_typer(part)
-for part in (trigger.app, audit.app, debezium.app, lab.app):
+for part in (trigger.app, consumers.app, audit.app, debezium.app, lab.app):
     app.add_typer(part)

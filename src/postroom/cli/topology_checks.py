@@ -1,11 +1,13 @@
 """Ask the databases whether a change of topology is safe, and which topics have arrived."""
 
 from collections.abc import Collection, Mapping, Sequence
+from contextlib import AsyncExitStack, suppress
 
 from postroom._internal.tasks import timeout_after
 from postroom.broker import APPLY, Broker, Builder, Keeper
 from postroom.brokers.partitions import Move
 from postroom.checks.routes import unsent_rows
+from postroom.checks.takeovers import takeover_warnings
 from postroom.cli.exit_codes import InvalidUsage
 from postroom.cli.output import eprint
 from postroom.consumer import Consumer
@@ -100,6 +102,25 @@ async def outbox_rows(settings: Settings, store: Store | None) -> Sequence[Entry
         reason = error.reason if isinstance(error, PostroomError) else "it did not answer"
         eprint(f"note: the outbox was not searched for topics: {reason}")
         return ()
+
+
+async def warn_of_takeovers(consumers: Sequence[Consumer], application: Sequence[Consumer]) -> None:
+    """Print a warning for each handler that has moved without `postroom move`."""
+    stores = {consumer.store for consumer in (*consumers, *application)}
+    async with AsyncExitStack() as opened:
+        usable = []
+        # The other checks report a database that cannot be read.
+        with suppress(PostroomError, TimeoutError):
+            async with timeout_after(_STORE_SECONDS):
+                for store in stores:
+                    if isinstance(store, Store) and (
+                        (path := file_of(store)) is None or path.exists()
+                    ):
+                        opened.push_async_callback(store.close)
+                        await store.open()
+                        usable.append(store)
+                for finding in await takeover_warnings(usable, consumers, application):
+                    eprint(f"warning: {finding.sentence()}", "yellow")
 
 
 async def _unhandled_topics(store: Store, consumer: str) -> set[str]:

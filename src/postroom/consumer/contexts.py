@@ -7,6 +7,7 @@ from contextlib import nullcontext
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Any, Generic, NoReturn, TypeVar, Unpack
 
+from postroom._derived_ids import MOVED_FROM
 from postroom.chain import OUTBOX
 from postroom.codecs import PutOptions
 from postroom.codecs.encoding import may_block
@@ -63,9 +64,11 @@ class _BaseContext:
         """Return an idempotency key for an external call, which the inbox cannot deduplicate.
 
         The key depends only on the consumer, its tenant, the message id and `step`, so it is stable
-        across crashes, redeliveries and replays, and differs between steps.
+        across crashes, redeliveries and replays, and differs between steps. A message that has
+        moved to another consumer keeps its keys.
         """
-        parts = (self.consumer, self.message.id, step, *filter(None, [self._tenant]))
+        consumer = self.message.headers.get(MOVED_FROM, self.consumer)
+        parts = (consumer, self.message.id, step, *filter(None, [self._tenant]))
         sized = b"".join(len(part.encode()).to_bytes(4) + part.encode() for part in parts)
         return hashlib.sha256(sized).hexdigest()[:32]
 

@@ -20,7 +20,14 @@ from zlib import crc32
 from postroom._internal.redact import without_credentials
 from postroom._internal.tasks import timeout_after
 from postroom.abilities.skip_advice import ENOUGH, Advice, skip_advice
-from postroom.abilities.workers import RecordsWorkers, RunningAttempt, Worker, fingerprint
+from postroom.abilities.type_history import type_histories
+from postroom.abilities.workers import (
+    RecordsWorkers,
+    RunningAttempt,
+    TypeHistory,
+    Worker,
+    fingerprint,
+)
 from postroom.consumer.attempts.bottleneck import UsageWindow, find_bottleneck
 from postroom.consumer.attempts.request import Attempt
 from postroom.consumer.attempts.shared import SharedParts
@@ -63,6 +70,9 @@ class Heartbeat:
         self._rules = parts.rules
         self._adopted: set[str] = set()
         """The ended workers whose counts it has taken over, until their records are deleted."""
+        self._history: Sequence[TypeHistory] = ()
+        self._clock_offset = timedelta(0)
+        """How far this process's clock is ahead of the store's, whose times the history has."""
         self._advised: set[str] = set()
         self._peers_at = 0.0
         self._was_suspect = False
@@ -227,6 +237,9 @@ class Heartbeat:
                 self._stats.adopt(worker, now)
                 self._rules.adopt(worker.rules)
         self._adopted = {worker.name for worker in ours}
+        histories = type_histories(ours, self._history).values()
+        self._history = [history for history in histories if now - history.last_at < _KEEP_OTHERS]
+        self._clock_offset = self._options.clock.now() - now
         others = [worker for worker in ended if worker.consumer != self._options.name]
         others = [worker for worker in others if now - worker.seen_at > _KEEP_OTHERS]
         return [worker.name for worker in (*ours, *others)]
@@ -275,6 +288,7 @@ class Heartbeat:
             rules=self._rules.stats(),
             effects=self._skips.effects,
             last_effect_at=moment(last_effect_at) if math.isfinite(last_effect_at) else None,
+            history=[history.shifted(self._clock_offset) for history in self._history],
         )
 
     def _awaiting_turn(self) -> tuple[str, ...]:

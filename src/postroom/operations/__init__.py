@@ -13,6 +13,7 @@ if TYPE_CHECKING:
     from postroom.operations.api import Operations
     from postroom.operations.changes.cancel import CancelResult
     from postroom.operations.changes.change import Change
+    from postroom.operations.changes.consumer_change import ConsumerChange, ConsumerChangeResult
     from postroom.operations.changes.erase import ErasedCounts, EraseResult, Erasure
     from postroom.operations.changes.forecast import ConsumerForecast
     from postroom.operations.changes.model import (
@@ -50,6 +51,8 @@ else:
             "Operations": "api",
             "CancelResult": "changes.cancel",
             "Change": "changes.change",
+            "ConsumerChange": "changes.consumer_change",
+            "ConsumerChangeResult": "changes.consumer_change",
             "ErasedCounts": "changes.erase",
             "EraseResult": "changes.erase",
             "Erasure": "changes.erase",
@@ -107,6 +110,8 @@ __all__ = [
     "ChangeResult",
     "CheckReport",
     "ConsumerBalance",
+    "ConsumerChange",
+    "ConsumerChangeResult",
     "ConsumerForecast",
     "ConsumerOutcome",
     "ConsumerStatus",

@@ -16,13 +16,17 @@ from postroom.operations.changes import exact, track
 from postroom.operations.changes.archived import plan_archived
 from postroom.operations.changes.cancel import TIMEOUT, CancelResult, cancel
 from postroom.operations.changes.change import Change, Plan
+from postroom.operations.changes.consumer_change import ConsumerChange
 from postroom.operations.changes.erase import Erasure, Unsent
 from postroom.operations.changes.execute import checked_actor
 from postroom.operations.changes.guard import require_owner
 from postroom.operations.changes.model import MAX_PREVIEWED, Action, Applied, Outcome, Preview
+from postroom.operations.changes.move import Move
+from postroom.operations.changes.move_plan import plan_move
 from postroom.operations.changes.pacing import ReplayControl
 from postroom.operations.changes.pause import PauseResult, change_pause
 from postroom.operations.changes.prune import Prune
+from postroom.operations.changes.retire import Retirement, plan_retirement
 from postroom.operations.changes.schedules import trigger
 from postroom.operations.changes.sent import plan_sent
 from postroom.operations.changes.token import decode
@@ -42,7 +46,7 @@ from postroom.operations.status.doctor import Checker, CheckReport
 from postroom.operations.status.model import Status
 from postroom.operations.status.reader import StatusReader
 from postroom.operations.timeline.build import Timeline, build_timeline
-from postroom.store import AuditRecord
+from postroom.store import AuditRecord, Store
 
 T = TypeVar("T")
 
@@ -583,6 +587,47 @@ class Operations:
             consumers=consumers,
             archive=archive,
         )
+
+    def move(
+        self,
+        old: str,
+        new: str,
+        *,
+        types: Collection[str] = (),
+        old_store: Store | None = None,
+        consumers: Sequence[Consumer] = (),
+    ) -> ConsumerChange:
+        """Pass messages, ids and versions to the consumer `new`, which has taken over handlers.
+
+        Call it with the new code, while the workers of both are stopped. It moves `types`, by
+        default all that `new` handles and `old` has given up, and retires `old` if that has none
+        left. `old_store` is the database of `old`, if that is not among the consumers.
+        """
+        arguments = {"old": old, "new": new, "types": types, "old_store": old_store}
+        check_arguments(Operations.move, InvalidOperation, **arguments, consumers=consumers)
+
+        async def plan() -> Move:
+            sources = await self._sources([*consumers, *self._postroom.consumers])
+            return Move(await plan_move(sources, old, new, types, old_store))
+
+        return ConsumerChange(plan)
+
+    def retire(
+        self, consumer: str, *, force: bool = False, consumers: Sequence[Consumer] = ()
+    ) -> ConsumerChange:
+        """Delete a stopped consumer's groups, messages, ids, schedules, gaps and pauses.
+
+        A queue that another team owns stays. Without `force`, the database must know the name.
+        """
+        check_arguments(
+            Operations.retire, InvalidOperation, consumer=consumer, force=force, consumers=consumers
+        )
+
+        async def plan() -> Retirement:
+            sources = await self._sources([*consumers, *self._postroom.consumers])
+            return await plan_retirement(sources, consumer, force=force)
+
+        return ConsumerChange(plan)
 
     def _change(
         self,

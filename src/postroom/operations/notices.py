@@ -12,7 +12,7 @@ from postroom.store import Pause
 _COMMAND = re.compile(
     r"(?:(?<=[`(])|(?<=: ))postroom (?=(?:init(?!` in an empty|` writes)|relay|consume|status"
     r"|doctor|topology|find|show|dead|held|replay|retry|discard|cancel|prune|audit|resume"
-    r"|debezium)\b)"
+    r"|debezium|move|retire)\b)"
 )
 
 

@@ -10,6 +10,7 @@ from postroom._internal.patterns import check_globs, matches_glob
 from postroom.abilities.skip_advice import ALL_TYPES, advice_by_type, rule_advice, title_and_type
 from postroom.abilities.workers import RuleStats
 from postroom.broker import Keeper, Sample, Sampler, Source
+from postroom.checks.takeovers import takeover_warnings
 from postroom.consumer import Consumer
 from postroom.consumer.failures import hide_if_sensitive, reason_of
 from postroom.consumer.matching import MatchRule
@@ -120,6 +121,10 @@ class Rehearser:
         for consumer in filter(self._has_other_producers, sources.consumers) if sample else ():
             with sources.tolerating(consumer.broker or ""):
                 await self._read_broker(consumer, sample, confirm)
+        stores = [database.store for database in sources.databases if not database.down]
+        application = sources.postroom.consumers
+        for finding in await takeover_warnings(stores, sources.consumers, application):
+            sources.warn("not_moved", finding.sentence())
         self._report_skipped()
         self._report_ignoring_all()
         self._report_useless_rules()

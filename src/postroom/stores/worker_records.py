@@ -16,6 +16,7 @@ from postroom.abilities.workers import (
     RuleStats,
     RunningAttempt,
     SkipCount,
+    TypeHistory,
     Worker,
 )
 
@@ -27,6 +28,7 @@ _LISTS: Mapping[str, type] = {
     "finished": FinishedAttempt,
     "skipped": SkipCount,
     "rules": RuleStats,
+    "history": TypeHistory,
 }
 
 

@@ -3,10 +3,10 @@
 import asyncio
 import time
 from collections.abc import AsyncIterator, Awaitable, Callable, Mapping
-from datetime import timedelta
+from datetime import datetime, timedelta
 from typing import Any
 
-from postroom._internal.clock import LONGEST
+from postroom._internal.clock import LONGEST, nearest_moment
 from postroom._internal.tasks import wait_at_most
 from postroom.broker import Source
 from postroom.brokers.kafka.mapping import (
@@ -286,6 +286,11 @@ class KafkaDelivery:
     def is_revoked(self) -> bool:
         """Whether its partition has gone or is going to another consumer."""
         return self._subscription.is_revoked(self.partition)
+
+    @property
+    def published_at(self) -> datetime | None:
+        """The record's timestamp, if it has one."""
+        return nearest_moment(self.record.timestamp * 1000) if self.record.timestamp > 0 else None
 
     @property
     def broker_position(self) -> str:

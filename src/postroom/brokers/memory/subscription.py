@@ -121,6 +121,7 @@ class MemoryDelivery:
         self.attempt: int | None = pending.failed + 1
         self.redelivered = pending.deliveries > 1
         self.native_id: str | None = f"{pending.position}@{to_micros(pending.published_at)}"
+        self.published_at = pending.published_at
 
     async def ack(self) -> None:
         """Acknowledge the message."""

@@ -3,11 +3,11 @@
 import asyncio
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
-from datetime import timedelta
+from datetime import datetime, timedelta
 from typing import Any
 from uuid import uuid4
 
-from postroom._internal.clock import LONGEST, SystemClock
+from postroom._internal.clock import LONGEST, SystemClock, nearest_moment
 from postroom._internal.store_clock import store_now
 from postroom._internal.tasks import timeout_after
 from postroom.broker import APPLY
@@ -334,6 +334,11 @@ class NatsDelivery:
     def is_revoked(self) -> bool:
         """Whether another consumer may have the message."""
         return self._subscription.has_revoked(self)
+
+    @property
+    def published_at(self) -> datetime | None:
+        """When the stream stored the message."""
+        return nearest_moment(int(self.metadata.timestamp) // 1000)
 
     @property
     def broker_position(self) -> str:

@@ -3,10 +3,10 @@
 import asyncio
 from bisect import insort
 from collections.abc import Awaitable, Callable, Coroutine, Iterable, Sequence
-from datetime import timedelta
+from datetime import datetime, timedelta
 from typing import Any, Self
 
-from postroom._internal.clock import LONGEST, SystemClock
+from postroom._internal.clock import LONGEST, SystemClock, nearest_moment
 from postroom._internal.store_clock import store_now
 from postroom._internal.tasks import wait_at_most
 from postroom.broker import Gap
@@ -373,6 +373,11 @@ class RedisDelivery:
     def is_revoked(self) -> bool:
         """Whether another consumer may have the entry."""
         return self.lost or self._subscription.is_revoked
+
+    @property
+    def published_at(self) -> datetime | None:
+        """The time in the entry id."""
+        return nearest_moment(int(self.entry.id.partition(b"-")[0]) * 1000)
 
     @property
     def broker_position(self) -> str:

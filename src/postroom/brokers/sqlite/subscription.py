@@ -4,11 +4,11 @@ import asyncio
 from collections import deque
 from collections.abc import AsyncIterator, Callable
 from concurrent.futures import Future
-from datetime import timedelta
+from datetime import datetime, timedelta
 from functools import partial
 from sqlite3 import Connection
 
-from postroom._internal.clock import LONGEST, Clock, to_micros
+from postroom._internal.clock import LONGEST, Clock, nearest_moment, to_micros
 from postroom._internal.store_clock import store_now
 from postroom._internal.tasks import timeout_after
 from postroom.brokers.sqlite import deliveries
@@ -195,6 +195,11 @@ class EmbeddedDelivery:
         """The attempt number: 1 plus the number of earlier `retry` calls."""
         self.redelivered = delivered.number > 1
         """Whether the message was delivered before, and so may already have been handled."""
+
+    @property
+    def published_at(self) -> datetime | None:
+        """When the message was written to the file."""
+        return nearest_moment(self._row.sent_at)
 
     @property
     def native_id(self) -> str | None:

@@ -63,7 +63,7 @@ def prune(
     sent_age = None if sent is None else parse_duration(sent, "--sent-older-than")
     inbox_age = None if inbox is None else parse_duration(inbox, "--inbox-older-than")
 
-    idle = f"if it was removed, run: postroom prune --inbox-older-than {span(retention.inbox)}"
+    idle = "if it was removed, run: postroom retire NAME"
 
     async def prune_one(target: Target) -> PruneResult:
         change = target.operations.prune(

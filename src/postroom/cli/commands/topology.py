@@ -37,6 +37,7 @@ from postroom.cli.topology_checks import (
     require_no_retries,
     require_stopped,
     stored_topics,
+    warn_of_takeovers,
 )
 from postroom.consumer import Consumer
 from postroom.drivers import broker_of
@@ -137,6 +138,10 @@ def topology(
 
     async def inspect_and_apply() -> tuple[list[_BrokerTopology], list[Move]]:
         consumers = [consumer for _, consumer in runs]
+        application = global_options(context).app
+        if not per_tenant:
+            own = application.consumers if isinstance(application, Postroom) else ()
+            await warn_of_takeovers(consumers, own)
         inspected = [
             await _inspect(settings, needed, consumers, required=prune) for needed in topologies
         ]

@@ -8,8 +8,10 @@ from typing import Literal, cast
 
 from postroom import ids
 from postroom._internal.clock import to_micros
+from postroom.abilities.moving import MovesConsumers
 from postroom.abilities.reconciling import Reconcilable, SentRow
 from postroom.broker import Broker, Keeper
+from postroom.checks.takeovers import Takeover, covers, unfinished_takeovers
 from postroom.consumer import Consumer
 from postroom.errors import ListingUnavailable
 from postroom.message import Entry, Message, State
@@ -51,6 +53,9 @@ class Account:
         self._counts: Counter[str] = Counter()
         self._unknown: Counter[str] = Counter()
         self._first_arrived: int | None = None
+        self._takeovers: Sequence[Takeover] | None = None
+        self._by_former: Counter[tuple[str, bool]] = Counter()
+        """By a former consumer of its types, and whether its ids count for this one."""
         self._kind_of = lru_cache(maxsize=4096)(self._classify)
 
     def _classify(self, route_name: str, topic: str, kind: str) -> str:
@@ -83,9 +88,31 @@ class Account:
         if expected and self._inbox is not None and not self._home.down:
             with self._sources.tolerating(self._home):
                 absent = await self._inbox.unmarked(self.name, [row.id for row in expected])
+                absent -= await self._handled_by_former(
+                    [row for row in expected if row.id in absent]
+                )
                 self._sort(expected, absent)
                 return
         self._unknown[_DOWN] += len(expected)
+
+    async def _handled_by_former(self, rows: Sequence[SentRow]) -> set[str]:
+        """Return the ids that this consumer's handlers handled while another consumer had them."""
+        sources, handled = self._sources, set[str]()
+        if rows and self._takeovers is None:
+            stores = [home.store for home in sources.databases if not home.down]
+            self._takeovers = await unfinished_takeovers(
+                stores, sources.consumers, sources.postroom.consumers
+            )
+        for takeover in (each for each in self._takeovers or () if each.new == self.name):
+            store = sources.inbox(takeover.old).store
+            for history in takeover.types if isinstance(store, MovesConsumers) else ():
+                ids = [row.id for row in rows if covers([history.type], row.type)]
+                times = await cast("MovesConsumers", store).handled_times(takeover.old, ids)
+                former = {name for name in times if times[name] <= history.ids_until_at}
+                is_certain = history.type in takeover.certain
+                self._by_former[takeover.old, is_certain] += len(former)
+                handled |= former if is_certain else set()
+        return handled
 
     async def note_left_out(self, rows: Sequence[SentRow]) -> None:
         """Messages outside the selection can be the broker's backlog."""
@@ -129,6 +156,13 @@ class Account:
             self._give_up(_DOWN)
         for reason, count in (+self._unknown).items():
             self._warn("unknown", f"{counted(count, 'message')} cannot be checked: {reason}")
+        for (former, is_counted), count in (+self._by_former).items():
+            effect = "they count as handled" if is_counted else "a repair handles them again"
+            self._warn(
+                "not_moved",
+                f"{former} has handled {counted(count, 'message')} of its types, and {effect}; if "
+                f"the handler has moved, run `postroom move {former} {self.name}`",
+            )
         if early := self.candidates.count_before(self._first_arrived or 2**63 - 1):
             self._warn(
                 "before_first_record",

@@ -14,6 +14,7 @@ from postroom.checks import consumer as consumer_checks
 from postroom.checks import store as store_checks
 from postroom.checks.finding import POSTROOM, Finding, Program, diagnosed
 from postroom.checks.routes import RouteCheck, older_relays, own_topology, unsent_rows
+from postroom.checks.takeovers import takeover_warnings
 from postroom.connections.outages import too_many_connections
 from postroom.consumer import Consumer
 from postroom.errors import (
@@ -36,6 +37,7 @@ from postroom.operations.status.gaps import NOT_CHECKED
 from postroom.operations.status.health import unconsumed_queues
 from postroom.operations.status.problems import ProblemCode
 from postroom.operations.status.reader import StatusReader
+from postroom.operations.status.shared_groups import shared_groups
 from postroom.route import DEFAULT_BROKER
 from postroom.settings import PREFIX
 from postroom.store import Query
@@ -229,9 +231,10 @@ class Checker:
             self._add(Finding(about="pruning", problem=notice.message, fix=fix, severity="note"))
         for name, database in usable.items():
             await self._collect(name, self._old_rows(database))
-        with suppress(StoreError):  # the checks of the store report it
-            stores = [database.store for database in usable.values()]
-            self._findings += await takeover_warnings(stores, known_to(sources))
+        stores = [database.store for database in usable.values()]
+        self._findings += await takeover_warnings(
+            stores, sources.consumers, self._postroom.consumers
+        )
 
     async def _old_rows(self, database: Database) -> AsyncIterator[Finding | None]:
         store, retention = database.store, self._postroom.settings.retention
@@ -270,8 +273,12 @@ class Checker:
                     self._add(Finding(about="store", problem=notice.message, severity="warning"))
                 elif notice.code in (advice.CODE, skips.CODE, NOT_CHECKED):
                     self._add(Finding(about="status", problem=notice.message, severity="note"))
+            for broker in status.brokers:
+                queues, probe = broker.queues or (), self._probe
+                async for finding in shared_groups(self._sources, broker.name, queues, probe=probe):
+                    self._add(finding)
             if not self._sources.main.down:  # its consumers would be paused
-                self._findings += unconsumed_queues(status, self._postroom.name)
+                self._findings += unconsumed_queues(status, self._postroom.name, self._sources)
         except PostroomError as error:
             self._health = [Finding(about="", problem=error.reason)]
 

@@ -3,7 +3,7 @@
 import re
 from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from dataclasses import replace
-from datetime import datetime, timedelta
+from datetime import timedelta
 
 from postroom._internal import shell
 from postroom._internal.clock import span
@@ -23,6 +23,7 @@ from postroom.broker import (
 from postroom.checks.broker import missing_queues
 from postroom.checks.finding import CONSUMER_PATH
 from postroom.checks.store import replication
+from postroom.checks.takeovers import covers, takeovers
 from postroom.consumer import Consumer
 from postroom.message import State
 from postroom.operations.groups import consumer_of_group
@@ -78,7 +79,7 @@ def find_problems(
         # No option selects the database of an unnamed consumer.
         home = sources.discovered.get(inbox.name)
         store = None if home is None else home.url or "URL"
-        for finding in _consumer_problems(inbox, status.at, sources, limits):
+        for finding in _consumer_problems(inbox, status, sources, limits):
             yield replace(finding, consumer=inbox.name, store=store)
     if status.blocked_keys and (status.dead or any(inbox.counts[State.DEAD] for inbox in local)):
         keys = counted(status.blocked_keys, "blocked key")
@@ -98,18 +99,33 @@ def shared_problems(host: AnyApp, brokers: Iterable[BrokerStatus]) -> Iterator[S
         yield with_code(ProblemCode.OUTBOX_ABANDONED, replace(ABANDONED, about=f"outbox {name}"))
 
 
-def unconsumed_queues(status: Status, outbox: str | None) -> Iterator[StatusFinding]:
-    """Yield the backlogs without a consumer, which `doctor` reports before they are overdue."""
+def unconsumed_queues(
+    status: Status, outbox: str | None, sources: Sources | None = None
+) -> Iterator[StatusFinding]:
+    """Yield the backlogs without a consumer, which `doctor` reports before they are overdue.
+
+    With `sources`, the fix fits a consumer that was renamed or removed.
+    """
+    stopped = _stopped_consumers(status)
     for queue in (queue for broker in status.brokers for queue in broker.queues or ()):
         if queue.group and queue.ready and _has_no_consumer(queue, status, outbox):
-            yield StatusFinding(
+            name = consumer_of_group(outbox, queue.group)
+            finding = StatusFinding(
                 code=ProblemCode.NO_WORKER,
                 about=f"group {queue.group}",
                 problem=f"{counted(queue.ready, 'message')} and no consumer is alive",
                 fix="run it",
                 command=("consume", CONSUMER_PATH),
-                consumer=consumer_of_group(outbox, queue.group),
+                consumer=name,
             )
+            if sources is not None and name in stopped:
+                finding = _if_moved(finding, name, status, sources)
+            yield finding
+
+
+def _stopped_consumers(status: Status) -> set[str]:
+    """Return those of these databases that have no worker; other groups are other services'."""
+    return {inbox.name for inbox in status.consumers if not inbox.has_worker}
 
 
 def _has_no_consumer(queue: QueueStatus, status: Status, outbox: str | None) -> bool:
@@ -249,8 +265,9 @@ def _outbox_problems(
 
 
 def _consumer_problems(
-    inbox: ConsumerStatus, now: datetime, sources: Sources, limits: HealthOptions
+    inbox: ConsumerStatus, status: Status, sources: Sources, limits: HealthOptions
 ) -> Iterator[StatusFinding]:
+    now = status.at
     about, route = f"consumer {inbox.name}", inbox_route(inbox.name)
     is_local = sources.inbox(inbox.name) is sources.main
     option = () if is_local or inbox.name in sources.discovered else ("--consumer", CONSUMER_PATH)
@@ -263,7 +280,10 @@ def _consumer_problems(
             yield _problem(ProblemCode.DEAD_LETTERS, about, keys, "held", "list", *option)
     if (stored := sum(inbox.counts[state] for state in PENDING)) and not inbox.has_worker:
         are = f"{counted(stored, 'message')} {'are' if stored > 1 else 'is'}"
-        yield _problem(ProblemCode.NO_WORKER, "", f"{are} stored for {about}, which is not running")
+        finding = _problem(
+            ProblemCode.NO_WORKER, "", f"{are} stored for {about}, which is not running"
+        )
+        yield _if_moved(finding, inbox.name, status, sources)
     if not inbox.operator_pause:
         for error in inbox.errors:
             finding = _because(ProblemCode.HANDLER_FAILING, about, "messages wait", error, route)
@@ -271,6 +291,7 @@ def _consumer_problems(
                 type_name = shell.quote(unhandled[1])
                 discard = "discard", "--from", inbox.name, "--type", type_name, *option
                 finding = replace(finding, fix=_unhandled_fix(inbox.name, sources), command=discard)
+                finding = _if_moved(finding, inbox.name, status, sources, unhandled[1])
             yield finding
         if inbox.oldest_at and (age := now - inbox.oldest_at) > limits.max_queue_age:
             problem = f"the oldest stored message has waited for {span(age)}"
@@ -279,6 +300,29 @@ def _consumer_problems(
         reason = inbox.pause_reason or "a dependency is unavailable (see its log)"
         yield _because(ProblemCode.CONSUMER_PAUSED, about, "paused", reason)
     yield from hung_attempts(inbox, now, limits.max_queue_age, ("--from", inbox.name, *option))
+
+
+def _if_moved(
+    finding: StatusFinding, name: str, status: Status, sources: Sources, message_type: str = ""
+) -> StatusFinding:
+    """Name the command for a consumer whose handlers have moved, or that the code no longer has."""
+    workers = [worker for inbox in status.consumers for worker in inbox.workers]
+    application = sources.postroom.consumers
+    is_declared = any(consumer.name == name for consumer in (*sources.consumers, *application))
+    if is_declared and not message_type:
+        return finding
+    for takeover in takeovers(workers, sources.consumers, application):
+        types = [history.type for history in takeover.types]
+        if takeover.old == name and (not message_type or covers(types, message_type)):
+            fix = f"{takeover.new} has taken its handler over; stop both consumers' workers and run"
+            return replace(finding, fix=fix, command=takeover.command)
+    if message_type or not application:
+        return finding
+    fix = (
+        f"the application has no {name}: unless another service runs it, use `postroom move` after "
+        f"a rename, or `postroom retire {shell.quote(name)}`"
+    )
+    return replace(finding, fix=fix, command=())
 
 
 def _unhandled_fix(name: str, sources: Sources) -> str:
@@ -298,7 +342,9 @@ def _unhandled_fix(name: str, sources: Sources) -> str:
             f"remove its binding with `postroom topology {CONSUMER_PATH} --prune` or, on a shared "
             'topic, set errors={UnknownType: "ignore"}; then'
         )
-    return f"{order}deploy its handler; if the type is unwanted, {stop} delete its stored messages"
+    moved = f"if that has moved to another consumer, run `postroom move {shell.quote(name)} NEW`"
+    unwanted = f"if the type is unwanted, {stop} delete its stored messages"
+    return f"{order}deploy its handler; {moved}; {unwanted}"
 
 
 def _queue_problems(
@@ -320,6 +366,7 @@ def _queue_problems(
     for missing in missing_queues(driver, broker.queues, groups):
         yield with_code(ProblemCode.NO_SUBSCRIPTION, missing)
     yield from _still_subscribed(status, broker, driver.name, outbox)
+    stopped = _stopped_consumers(status)
     for queue in broker.queues:
         if _pause_of(queue.group, status, outbox):
             continue
@@ -334,10 +381,12 @@ def _queue_problems(
             )
         elif queue.ready and unconsumed and queue.oldest_at is None:
             # The broker reports no age, so the messages may be old.
-            yield _problem(ProblemCode.NO_WORKER, about, f"{ready}{unconsumed}", consumer=name)
+            finding = _problem(ProblemCode.NO_WORKER, about, f"{ready}{unconsumed}", consumer=name)
+            yield _if_moved(finding, name, status, sources) if name in stopped else finding
         elif since and (age := status.at - since) > limits.max_queue_age:
             problem = f"the oldest message{of_topic} has waited for {span(age)}{unconsumed}"
-            yield _problem(ProblemCode.CONSUMER_BEHIND, about, problem, consumer=name)
+            finding = _problem(ProblemCode.CONSUMER_BEHIND, about, problem, consumer=name)
+            yield _if_moved(finding, name, status, sources) if name in stopped else finding
         elif queue in broker.stalled:
             idle = f"its consumer has committed nothing in the last {span(limits.max_queue_age)}"
             problem = f"a backlog of {ready}{of_topic} is not moving, and {idle}"

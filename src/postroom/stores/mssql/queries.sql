@@ -962,3 +962,54 @@ where object_id = object_id(cast(:name as varchar(128)), N'U');
 -- name: catalog-indexes
 select name, is_unique from sys.indexes
 where object_id = object_id(cast(:name as varchar(128)), N'U') and is_disabled = 0;
+
+-- name: inbox-page
+select top (:limit) {next-inbox-rows};
+
+-- name: version-page
+select top (:limit) {next-versions};
+
+-- name: copy-row
+insert into postroom_outbox
+    (id, route, lane, state, blocks, attempts, version, due_at, deliver_at, expires_at, created_at,
+     settled_at, [key], type, topic, content_type, error, headers, payload)
+values
+    (:id, :route, :lane, cast(:state as varchar(9)), :blocks, :attempts, :version, :due_at,
+     :deliver_at, :expires_at, :created_at, :settled_at, :key, :type, :topic, :content_type, :error,
+     :headers, :payload);
+
+-- name: given-ids
+(
+    select convert(binary(32), digest, 2) as digest, convert(varbinary(2000), id, 2) as id, moment
+    from openjson(:rows) with (moment bigint '$[0]', digest varchar(64) '$[1]', id varchar(4000) '$[2]')
+) as given;
+
+-- name: add-inbox-rows
+insert into postroom_inbox (message_key, consumer, message_id, handled_at)
+select given.digest, :consumer, given.id, given.moment from {given-ids}
+where not exists (
+    select 1 from postroom_inbox as seen
+    where seen.message_key = given.digest and seen.consumer = :consumer
+);
+
+-- name: given-versions
+(
+    select convert(binary(32), digest, 2) as digest, convert(varbinary(2000), name, 2) as name,
+        number, is_gapless, moment
+    from openjson(:rows) with (
+        digest varchar(64) '$[0]', name varchar(4000) '$[1]', number bigint '$[2]',
+        is_gapless tinyint '$[3]', moment bigint '$[4]'
+    )
+) as given;
+
+-- name: add-version-rows
+update known set version = given.number from {given-versions}
+join postroom_version as known on known.key_hash = given.digest and known.consumer = :consumer
+where known.version is null or known.version < given.number;
+insert into postroom_version (key_hash, consumer, [key], version, gapless, changed_at)
+select given.digest, :consumer, given.name, given.number, given.is_gapless, given.moment
+from {given-versions}
+where not exists (
+    select 1 from postroom_version as known
+    where known.key_hash = given.digest and known.consumer = :consumer
+);

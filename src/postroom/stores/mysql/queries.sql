@@ -892,3 +892,31 @@ where table_schema = database() and table_name = :name;
 -- name: catalog-indexes
 select index_name, non_unique, column_name, sub_part from information_schema.statistics
 where table_schema = database() and table_name = :name order by index_name, seq_in_index;
+
+-- name: given-settled_at
+coalesce(:settled_at, 0);
+
+-- name: next-inbox-rows
+-- The index of times ends with the primary key, so this order needs no sort.
+handled_at, message_key, message_id from postroom_inbox force index (by_time)
+where consumer = :consumer and handled_at >= :after
+    and (handled_at > :after or message_key > :message_key)
+order by handled_at, message_key;
+
+-- name: add-inbox-rows
+insert into postroom_inbox (consumer, message_key, message_id, handled_at)
+select :consumer, unhex(given.hash), convert(unhex(given.id) using utf8mb4), given.moment
+from json_table(:rows, '$[*]' columns (
+    moment bigint path '$[0]', hash char(64) path '$[1]', id varchar(4000) path '$[2]'
+)) as given
+on duplicate key update nonce = postroom_inbox.nonce;
+
+-- name: add-version-rows
+insert into postroom_version (consumer, key_hash, `key`, version, gapless, changed_at)
+select :consumer, unhex(given.hash), convert(unhex(given.name) using utf8mb4), given.number,
+    given.is_gapless, given.moment
+from json_table(:rows, '$[*]' columns (
+    hash char(64) path '$[0]', name varchar(4000) path '$[1]', number bigint path '$[2]',
+    is_gapless tinyint path '$[3]', moment bigint path '$[4]'
+)) as given
+on duplicate key update version = greatest(coalesce(version, given.number), given.number);

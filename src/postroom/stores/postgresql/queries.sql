@@ -1631,3 +1631,23 @@ select detail from postroom_audit where action = :action order by number desc li
 -- name: count-sent-before
 select count(*) from postroom_outbox as entry
 where state = 'sent' and settled_at < :before and {prunable};
+
+-- name: inbox-times
+-- `|| ''` rules out the index of times, which has all of the consumer's rows.
+select message_key, handled_at from postroom_inbox where consumer || '' = cast(:consumer as text);
+
+-- name: add-inbox-rows
+insert into postroom_inbox (consumer, message_key, message_id, handled_at)
+select * from unnest(
+    cast(:consumer as text[]), cast(:message_key as bytea[]), cast(:message_id as text[]),
+    cast(:handled_at as bigint[])
+)
+on conflict (consumer, message_key) do nothing;
+
+-- name: add-version-rows
+insert into postroom_version as last (consumer, key_hash, key, version, gapless, changed_at)
+select * from unnest(
+    cast(:consumer as text[]), cast(:key_hash as bytea[]), cast(:key as text[]),
+    cast(:version as bigint[]), cast(:gapless as boolean[]), cast(:changed_at as bigint[])
+)
+on conflict (consumer, key_hash) do update set version = greatest(last.version, excluded.version);

@@ -9,6 +9,7 @@ A dialect's `queries.sql` must define these, and may override any in `stores/sql
 - search: `where-header_text`, `where-ranges`, `has-key-index`
 - lists: `blockers-of-entry` (the blocking rows with the route and key of the outer query's row)
 - reconcile: `marked-among`
+- moving a consumer: `add-inbox-rows`, `add-version-rows`
 - history: `handled-by`, `has-failures`, and for `change_many`: `record-failure`, `trim-failures`
 - retention: `prune-sent`, `prune-inbox`, `prune-starts`, `prune-versions`, `prune-failures`,
   `may-prune-failures`

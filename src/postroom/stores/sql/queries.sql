@@ -654,3 +654,71 @@ select max(number) from postroom_audit;
 
 -- name: highest-failure
 select max(number) from postroom_failure;
+
+-- name: count-ids
+select (select count(*) from postroom_inbox where consumer = :consumer),
+    (select count(*) from postroom_version where consumer = :consumer and version is not null);
+
+-- name: next-inbox-rows
+handled_at, message_key, message_id from postroom_inbox
+where consumer = :consumer and handled_at >= :after
+    and (handled_at > :after or message_key > :message_key)
+order by handled_at, message_key;
+
+-- name: inbox-page
+select {next-inbox-rows} limit :limit;
+
+-- name: next-versions
+-- The alias marks the column as binary.
+key_hash as message_key, {key-column}, version, gapless, changed_at from postroom_version
+where consumer = :consumer and key_hash > :key_hash and version is not null order by key_hash;
+
+-- name: version-page
+select {next-versions} limit :limit;
+
+-- name: inbox-times
+select message_key, handled_at from postroom_inbox where consumer = :consumer;
+
+-- name: types-of-ids
+select entry.id, entry.type, entry.topic from postroom_outbox as entry where {where-ids};
+
+-- name: reroute
+update postroom_outbox
+set route = :route, type = :type, topic = :topic, headers = :headers, error = :error
+where seq = :seq;
+
+-- name: delete-copy
+-- Not if the row itself is on that route by now.
+delete from postroom_outbox where seq = :seq and route <> :route;
+
+-- name: given-settled_at
+:settled_at;
+
+-- name: copy-row
+insert into postroom_outbox
+    (id, route, lane, state, blocks, attempts, version, due_at, deliver_at, expires_at, created_at,
+     settled_at, {key-column}, type, topic, content_type, error, headers, payload)
+values
+    (:id, :route, :lane, :state, :blocks, :attempts, :version, :due_at, :deliver_at, :expires_at,
+     :created_at, {given-settled_at}, :key, :type, :topic, :content_type, :error, :headers, :payload);
+
+-- name: delete-inbox-row
+delete from postroom_inbox where consumer = :consumer and message_key = :message_key;
+
+-- name: delete-inbox-rows
+delete from postroom_inbox where consumer = :consumer and handled_at <= :until;
+
+-- name: delete-version
+delete from postroom_version where consumer = :consumer and key_hash = :key_hash;
+
+-- name: delete-versions
+delete from postroom_version where consumer = :consumer and key_hash <= :key_hash;
+
+-- name: delete-starts
+delete from postroom_start where consumer = :consumer;
+
+-- name: delete-server
+delete from postroom_server where consumer = :consumer;
+
+-- name: delete-schedule
+delete from postroom_schedule where consumer = :consumer and name = :name;

@@ -568,3 +568,13 @@ select name, sql from sqlite_master where type = 'index' and tbl_name = :name an
 
 -- name: catalog-index
 select count(*) from sqlite_master where type = 'index' and name = :name;
+
+-- name: add-inbox-rows
+insert into postroom_inbox (consumer, message_key, message_id, handled_at)
+values (:consumer, :message_key, :message_id, :handled_at)
+on conflict (consumer, message_key) do nothing;
+
+-- name: add-version-rows
+insert into postroom_version as last (consumer, key_hash, key, version, gapless, changed_at)
+values (:consumer, :key_hash, :key, :version, :gapless, :changed_at)
+on conflict (consumer, key_hash) do update set version = max(last.version, excluded.version);

@@ -1,0 +1,193 @@
+"""Find the handlers that have passed from one consumer to another without `postroom move`."""
+
+import json
+from collections import defaultdict
+from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
+from contextlib import suppress
+from dataclasses import dataclass, replace
+from datetime import datetime, timedelta
+from itertools import permutations
+from typing import NamedTuple
+
+from postroom._internal import shell
+from postroom._internal.patterns import is_pattern, matches_pattern
+from postroom.abilities.audit_reader import AuditReader
+from postroom.abilities.optional import Abilities
+from postroom.abilities.type_history import type_histories
+from postroom.abilities.workers import TypeHistory, Worker
+from postroom.checks.finding import Finding
+from postroom.consumer import Consumer
+from postroom.errors import StoreError
+from postroom.route import retyped, task_name, type_title
+from postroom.store import Store
+
+MOVE = "move"
+"""The action of the audit record of a finished move."""
+GUIDE = "docs/guides/changing.md"
+_ROLLOUT = timedelta(minutes=5)
+"""How long the old and the new workers of one deployment may run together."""
+_NEW_FOR = timedelta(days=7)
+
+
+class PastMove(NamedTuple):
+    """The audit record of a move, for one of its types."""
+
+    at: datetime
+    old: str
+    new: str
+    type: str
+    """As the old consumer names it."""
+    retires: bool
+
+
+@dataclass(frozen=True, slots=True)
+class Takeover:
+    """Types that one consumer has handled and given up, and that another one takes."""
+
+    old: str
+    new: str
+    types: Sequence[TypeHistory]
+    """As the old consumer had them."""
+    certain: Collection[str]
+    """Those whose function has kept its name, and is known to have left the old consumer."""
+    since: datetime | None
+    """When the new consumer's first worker with them started."""
+
+    @property
+    def command(self) -> tuple[str, ...]:
+        """The arguments of the command that completes it."""
+        return MOVE, shell.quote(self.old), shell.quote(self.new)
+
+    def finding(self) -> Finding:
+        """Return the warning."""
+        names = ", ".join(type_title(history.type) for history in self.types)
+        return Finding(
+            about=f"consumer {self.new}",
+            problem=f"it takes {names} over from {self.old} without that consumer's handled ids "
+            "and waiting messages, so effects can repeat or be lost",
+            fix=f"unless it should handle them anew, stop both consumers' workers and run this "
+            f"with the new code (see {GUIDE})",
+            command=self.command,
+            severity="warning",
+            consumer=self.new,
+        )
+
+
+def covers(handled: Collection[str], message_type: str) -> bool:
+    """Return whether one of these types or patterns takes the type."""
+    patterns = filter(is_pattern, handled if task_name(message_type) is None else ())
+    return message_type in handled or any(matches_pattern(name, message_type) for name in patterns)
+
+
+def was_shared(old: TypeHistory, new: TypeHistory | None) -> bool:
+    """Return whether both consumers had the type for longer than a deployment takes."""
+    if new is None or new.is_given_up:
+        return False
+    return new.first_at < old.last_at - min(_ROLLOUT, (old.last_at - old.first_at) / 2)
+
+
+def histories_by_consumer(workers: Iterable[Worker]) -> dict[str, dict[str, TypeHistory]]:
+    """Return the history of each consumer's types."""
+    grouped: dict[str, list[Worker]] = defaultdict(list)
+    for worker in workers:
+        grouped[worker.consumer].append(worker)
+    return {name: type_histories(own) for name, own in grouped.items()}
+
+
+def takeovers(
+    workers: Sequence[Worker], consumers: Sequence[Consumer], application: Sequence[Consumer] = ()
+) -> Iterator[Takeover]:
+    """Compare the workers' records with the consumers' code, or else with each other.
+
+    `application` has all consumers of one application. A consumer that is in neither list was
+    renamed or removed, or belongs to another service in this database.
+    """
+    histories = histories_by_consumer(workers)
+    declared = {consumer.name: consumer.handlers.names() for consumer in (*application, *consumers)}
+    current = {
+        name: {kind: history.handler for kind, history in types.items() if not history.is_given_up}
+        for name, types in histories.items()
+    } | declared
+    alive = {worker.consumer for worker in workers if worker.is_alive}
+    in_application = {consumer.name for consumer in application}
+    for old, new in permutations(current, 2):
+        taken, certain, starts = [], [], []
+        for history in histories.get(old, {}).values():
+            name = retyped(history.type, old, new)
+            own = histories.get(new, {}).get(name)
+            if not covers(current[new], name) or was_shared(history, own):
+                continue
+            is_same = current[new].get(name) == history.handler
+            signs = old not in alive, is_same, new in in_application
+            if not covers(current[old], history.type):
+                is_certain = is_same
+            elif old not in declared and new in declared and sum(signs) > 1:
+                is_certain = all(signs)
+            else:
+                continue
+            taken.append(history)
+            certain += [history.type] if is_certain else []
+            starts += [own.first_at] if own and not own.is_given_up else []
+        if taken:
+            yield Takeover(old, new, taken, certain, min(starts, default=None))
+
+
+async def past_moves(store: Store) -> list[PastMove]:
+    """Return the finished moves in the database's audit log, oldest first."""
+    moves: set[PastMove] = set()
+    async for record in AuditReader(store).new_records():
+        if record.action == MOVE:
+            with suppress(ValueError, TypeError, KeyError):  # another program's record
+                detail = json.loads(record.detail)
+                old, new, retires = detail["from"], detail["to"], detail["retires"]
+                moves |= {PastMove(record.at, old, new, name, retires) for name in detail["types"]}
+    return sorted(moves)
+
+
+def moved_away(
+    moves: Sequence[PastMove], consumer: str, histories: Mapping[str, TypeHistory]
+) -> dict[str, PastMove]:
+    """Return the last move of each type that the consumer has passed on, and not had since."""
+    last: dict[str, PastMove] = {}
+    for move in moves:
+        if move.old == consumer:
+            last[move.type] = move
+        elif move.new == consumer:
+            last.pop(retyped(move.type, move.old, consumer), None)
+    return {
+        name: move
+        for name, move in last.items()
+        if name not in histories or histories[name].last_at <= move.at
+    }
+
+
+async def unfinished_takeovers(
+    stores: Iterable[Store], consumers: Sequence[Consumer], application: Sequence[Consumer]
+) -> list[Takeover]:
+    """Return the takeovers by these consumers that no move has completed. Raises StoreError."""
+    workers = {store: await Abilities(store).workers() for store in stores}
+    homes = {worker.consumer: store for store, own in workers.items() for worker in own}
+    names = {consumer.name for consumer in consumers}
+    everyone = [worker for own in workers.values() for worker in own]
+    unfinished = []
+    for takeover in takeovers(everyone, consumers, application):
+        if takeover.new not in names:
+            continue
+        histories = {history.type: history for history in takeover.types}
+        moved = moved_away(await past_moves(homes[takeover.old]), takeover.old, histories)
+        if types := [history for history in takeover.types if history.type not in moved]:
+            unfinished.append(replace(takeover, types=types))
+    return unfinished
+
+
+async def takeover_warnings(
+    stores: Sequence[Store], consumers: Sequence[Consumer], application: Sequence[Consumer]
+) -> list[Finding]:
+    """Return a warning for each of those that is recent; none if a database cannot be read."""
+    with suppress(StoreError):  # the caller's own work reports it
+        return [
+            takeover.finding()
+            for takeover in await unfinished_takeovers(stores, consumers, application)
+            if takeover.since is None or await stores[0].now() - takeover.since < _NEW_FOR
+        ]
+    return []

@@ -1,0 +1,339 @@
+"""Decide which types move from one consumer to another, and refuse a move that is not safe."""
+
+from collections.abc import Collection, Mapping, Sequence
+from dataclasses import dataclass, replace
+
+from postroom.abilities.type_history import type_histories
+from postroom.abilities.workers import TypeHistory
+from postroom.broker import ALL_TOPICS, Broker, Keeper, QueueStatus, Source
+from postroom.checks.takeovers import GUIDE, covers, moved_away, past_moves, was_shared
+from postroom.consumer import Consumer
+from postroom.consumer.topics import topics_of
+from postroom.errors import ConsumerNotFound, InvalidOperation, UnknownType
+from postroom.ids import every_delivery
+from postroom.message import Message, State
+from postroom.operations.changes.consumer_change import require_stopped, stored_pages
+from postroom.operations.changes.drain import group_queues
+from postroom.operations.changes.retire import own_queues_of, require_up
+from postroom.operations.groups import queue_size
+from postroom.operations.notices import counted
+from postroom.operations.sources import Database, Sources
+from postroom.route import Routes, retyped, type_title
+from postroom.settings import suggestion
+from postroom.store import Store, inbox_route
+
+Histories = Mapping[str, TypeHistory]
+
+
+@dataclass(frozen=True, slots=True)
+class Side:
+    """One of the two consumers of a move."""
+
+    consumer: Consumer
+    """If the code no longer has it, the other consumer's options under its name."""
+    is_declared: bool
+    database: Database
+    broker: Broker | None
+    histories: Histories
+
+    @property
+    def name(self) -> str:
+        """The consumer's name."""
+        return self.consumer.name
+
+    @property
+    def ignores_unknown(self) -> bool:
+        """Whether it skips the types that it has no handler for."""
+        return self.consumer.errors.get(UnknownType) == "ignore"
+
+    async def queues(self) -> list[QueueStatus]:
+        """Return the queues that its group has now."""
+        return [] if self.broker is None else await group_queues(self.broker, self.consumer.group)
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class MovePlan:
+    """Types are named as the old consumer names them."""
+
+    sources: Sources
+    old: Side
+    new: Side
+    types: Collection[str]
+    remaining: Collection[str]
+    """The types that the old consumer keeps."""
+    gone: Collection[str]
+    """Those of its earlier moves."""
+    retires: bool
+    is_repeat: bool
+    """Whether the move has finished before, so that only stored messages can be left."""
+
+    @property
+    def pause_reason(self) -> str:
+        """The reason of the pauses that keep workers from starting before the move has finished."""
+        return f"a move has not finished; run `postroom move {self.old.name} {self.new.name}` again"
+
+    @property
+    def uses_broker(self) -> bool:
+        """False if the new consumer reads the very queue or group that the old one has read."""
+        source, former = self.new.consumer.source, self.old.consumer.source
+        is_same = (source.queue, source.group) == (former.queue, former.group) != (None, None)
+        return not (self.is_repeat or is_same)
+
+    @property
+    def topics(self) -> list[str]:
+        """The topics of the types that move."""
+        consumer, old = self.new.consumer, self.old.name
+        moving = [retyped(name, old, consumer.name) for name in self.types]
+        topics = [
+            topic
+            for entry in consumer.handlers.registrations
+            if any(covers(entry.types, name) for name in moving)
+            for topic in topics_of(entry, consumer.routes or Routes(), consumer.source)
+            or consumer.source.topics
+        ]
+        return list(dict.fromkeys(consumer.handlers.matcher.prefix + topic for topic in topics))
+
+    @property
+    def unused_topics(self) -> list[str]:
+        """Those that the old consumer is known not to need; a shared one has another name."""
+        prefix = self.new.consumer.handlers.matcher.prefix
+        if self.old.is_declared:
+            return [topic for topic in self.topics if topic not in self.old.consumer.topics]
+        return [topic for topic in self.topics if topic.removeprefix(prefix) in self.types]
+
+    async def queues(self, side: Side) -> list[QueueStatus]:
+        """Return a consumer's queues; Kafka also lists the topics that it has given up."""
+        topics = {ALL_TOPICS, *self.topics, *side.consumer.topics}
+        return [queue for queue in await side.queues() if queue.topic in topics]
+
+    def at_new(self, message: Message) -> Message:
+        """Return the message with the type and topic that it has at the new consumer."""
+        old, new = self.old.name, self.new.name
+        kind = retyped(message.type, old, new)
+        if kind == message.type:
+            return message
+        return replace(message, type=kind, topic=retyped(message.topic, old, new))
+
+    def moving_type(self, message: Message) -> str | None:
+        """Return the type or pattern under which a message of either consumer moves, if it does."""
+        handlers, moved = self.new.consumer.handlers, self.at_new(message)
+        if handlers.find(moved) is None or self.stays(message):
+            return None
+        for kind in (moved.type, handlers.type_of(moved)):
+            former = retyped(kind, self.new.name, self.old.name)
+            if name := next((name for name in self.types if covers([name], former)), None):
+                return name
+        return None
+
+    def stays(self, message: Message) -> bool:
+        """Return whether the old consumer keeps a handler for the message."""
+        if self.old.is_declared:
+            return self.old.consumer.handlers.find(message) is not None
+        return message.type in self.remaining
+
+
+async def plan_move(
+    sources: Sources, old_name: str, new_name: str, types: Collection[str], old_store: Store | None
+) -> MovePlan:
+    """Take the types that the old consumer had, the new one has, and the old one has given up."""
+    old, new = await _sides(sources, old_name, new_name, old_store)
+    moves = await past_moves(old.database.store)
+    gone = moved_away(moves, old_name, old.histories)
+    received = {retyped(move.type, move.old, old_name) for move in moves if move.new == old_name}
+    had = {*old.histories, *received} - gone.keys()
+    handled = {retyped(name, new_name, old_name) for name in new.consumer.handlers.names()}
+    kept = old.consumer.handlers.names() if old.is_declared else {}
+    possible = {name for name in had if covers(handled, name)}
+    possible |= {name for name in handled if covers(had, name) and name not in gone}
+    possible = {name for name in possible if not covers(kept, name)}
+    done = {name: move for name, move in gone.items() if move.new == new_name}
+    chosen = _chosen(types, handled, kept, old, new) - done.keys() if types else possible
+    if not chosen and not done:
+        raise _nothing_to_move(old, new, had)
+    current = {name for name in had if name in received or not old.histories[name].is_given_up}
+    remaining = set(kept) if old.is_declared else current - chosen
+    is_known = old.is_declared or had or any(move.retires for move in done.values())
+    plan = MovePlan(
+        sources=sources,
+        old=old,
+        new=new,
+        types=sorted(chosen or done),
+        remaining=remaining,
+        gone=set(gone),
+        retires=bool(is_known and not remaining),
+        is_repeat=not chosen,
+    )
+    await _check(plan)
+    return plan
+
+
+async def _sides(
+    sources: Sources, old_name: str, new_name: str, old_store: Store | None
+) -> tuple[Side, Side]:
+    postroom = sources.postroom
+    declared = {consumer.name: consumer for consumer in reversed(sources.consumers)}
+    if old_name == new_name or not old_name:
+        raise InvalidOperation("a move needs the names of two different consumers")
+    if new_name not in declared:
+        hint = f" ({suggestion(new_name, sorted(declared))})" if declared else ""
+        raise ConsumerNotFound(
+            f"the application has no consumer {new_name!r:.80}{hint}",
+            fix="use the new code, and pass `consumers` if it is in another application",
+        )
+    require_up(sources)
+    new = declared[new_name]
+    old = declared.get(old_name) or await _undeclared(sources, old_name, new)
+    old_home = sources.inbox(old_name)
+    if old_store is not None and not old_home.is_reached_by(old_store):
+        await postroom.open_store(old_store, wait=False)
+        old_home = Database(old_store, old_name)
+    sides = []
+    for consumer, home in ((old, old_home), (new, sources.inbox(new_name))):
+        home.abilities.require_movable()
+        workers = await home.abilities.workers()
+        histories = type_histories(worker for worker in workers if worker.consumer == consumer.name)
+        broker = postroom.broker_of(consumer)
+        sides.append(Side(consumer, consumer.name in declared, home, broker, histories))
+    return sides[0], sides[1]
+
+
+async def _undeclared(sources: Sources, name: str, new: Consumer) -> Consumer:
+    """Return the new consumer's options under the old name, for the broker that has its group."""
+    old = replace(new, name=name)
+    names_queue = bool(new.source.queue or new.source.group)
+    if not names_queue:
+        old.introduce_to(sources.postroom.broker_of(old))
+    brokers = sorted({broker for broker, _ in await own_queues_of(sources, name)})
+    if len(brokers) > 1:
+        problem = f"{name} has a group in several brokers: {', '.join(brokers)}"
+        raise InvalidOperation(problem, fix="keep it in the code for the move, without handlers")
+    if brokers and (names_queue or brokers != [new.broker]):
+        return replace(old, broker=brokers[0], source=Source())
+    return old
+
+
+def _chosen(
+    types: Collection[str], handled: Collection[str], kept: Collection[str], old: Side, new: Side
+) -> set[str]:
+    """Return the types that the operator has named; a task may be named without its prefix."""
+    by_title = {type_title(name): name for name in handled}
+    chosen = {by_title.get(name, name) for name in types}
+    for name in sorted(chosen):
+        if not covers(handled, name):
+            problem = f"consumer {new.name} has no handler for {name!r:.80}"
+            raise InvalidOperation(problem, fix=suggestion(name, sorted(by_title)))
+        if covers(kept, name):
+            problem = f"consumer {old.name} still has a handler for {name}"
+            raise InvalidOperation(problem, fix="run this with the code in which it has moved")
+    return chosen
+
+
+def _nothing_to_move(old: Side, new: Side, had: Collection[str]) -> Exception:
+    if not had:
+        return ConsumerNotFound(
+            f"{old.database.title} has no record of a worker of {old.name!r:.80}",
+            fix="check the name, pass `old_store` if it has another database, or name the `types`",
+        )
+    names = ", ".join(sorted(map(type_title, had)))
+    return InvalidOperation(
+        f"no handler has moved from {old.name} to {new.name}",
+        fix=f"run this with the new code, in which {new.name} has a handler that {old.name} no "
+        f"longer has; its workers had {names}",
+    )
+
+
+async def _check(plan: MovePlan) -> None:
+    old, new = plan.old, plan.new
+    pause = (await new.database.abilities.pauses()).get(inbox_route(new.name))
+    # A killed move's own subscription may still be listed.
+    is_resumed = pause is not None and pause.reason == plan.pause_reason
+    backlog = 0
+    for side in (old, new):
+        queues = []
+        if plan.uses_broker and side.broker is not None:
+            side.consumer.introduce_to(side.broker)
+            queues = await plan.queues(side)
+            _check_broker(plan, side, queues)
+        await require_stopped(side.database, side.name, () if is_resumed else queues)
+        backlog += sum(map(queue_size, queues))
+    if not plan.is_repeat:
+        _check_topics(plan)
+        await _check_shared(plan, backlog)
+
+
+def _check_broker(plan: MovePlan, side: Side, queues: Sequence[QueueStatus]) -> None:
+    consumer = side.consumer
+    if consumer.deliveries_pass_stored and (side is plan.new or not plan.retires):
+        raise InvalidOperation(
+            f"consumer {side.name} has mode='broker', so new deliveries would overtake the "
+            "messages that a move stores",
+            fix="give it on_failover='pause' or another mode, at least for this deployment",
+        )
+    if consumer.ids is every_delivery:
+        raise InvalidOperation(
+            f"consumer {side.name} has ids=every_delivery, so it cannot recognize a second copy",
+            fix="keep the old queue or group with a `Source`, or drain and retire it",
+        )
+    if any(
+        queue.delayed or (queue.delayed is None and consumer.mode == "broker") for queue in queues
+    ):
+        raise InvalidOperation(
+            f"messages of {side.name} may wait for a retry in the broker, and cannot be taken",
+            fix="first run the old workers until those retries have ended",
+        )
+    if not isinstance(side.broker, Keeper) and (dead := sum(queue.dead for queue in queues)):
+        raise InvalidOperation(
+            f"group {consumer.group} has {counted(dead, 'dead letter')} that cannot be taken",
+            fix="first replay or delete them with the broker's tools",
+        )
+
+
+def _check_topics(plan: MovePlan) -> None:
+    """On a shared topic, a type without a handler would block its keys."""
+    old, new = plan.old, plan.new
+    shared = [topic for topic in plan.topics if topic not in plan.unused_topics]
+    if plan.retires or not shared or None in (old.broker, new.broker) or new.consumer.is_local:
+        return
+    fix = 'set errors={UnknownType: "ignore"}'
+    if not old.is_declared:
+        text = f"{old.name} may still receive the moved types on {', '.join(shared)}: {fix} there"
+        plan.sources.warn("still_subscribed", f"{text}, or run `postroom topology --prune`")
+        return
+    needs_all = all(covers(new.consumer.handlers.names(), name) for name in plan.remaining)
+    for side in (old,) if needs_all else (old, new):
+        if not side.ignores_unknown:
+            raise InvalidOperation(
+                f"consumer {side.name} would receive types that it has no handler for, on "
+                + ", ".join(shared),
+                fix=fix,
+            )
+
+
+async def _check_shared(plan: MovePlan, backlog: int) -> None:
+    """Two inboxes, or two sets of versions, can be joined only at the same position."""
+    old, new = plan.old, plan.new
+    shared = {
+        name
+        for name in plan.types
+        if name in old.histories and was_shared(old.histories[name], new.histories.get(name))
+    }
+    has_own_types = any(
+        retyped(name, new.name, old.name) not in plan.types and not history.is_given_up
+        for name, history in new.histories.items()
+    )
+    joins_versions = new.consumer.versions is not None and has_own_types
+    for side in (old, new) if shared or joins_versions else ():
+        async for page in stored_pages(side.database, side.name, handled=False):
+            backlog += sum(
+                plan.moving_type(row.message) in shared
+                or (joins_versions and row.state not in (State.DEAD, State.SCHEDULED))
+                for row in page
+            )
+    if backlog and (shared or joins_versions):
+        cause = f"both have handled {', '.join(sorted(shared))}" if shared else "both have versions"
+        raise InvalidOperation(
+            f"{old.name} and {new.name} must have no unfinished message, because {cause}; they "
+            f"have {backlog}",
+            fix="pause the producers' route, let the old workers finish, replay or discard dead "
+            f"letters of that type, and stop them again (see {GUIDE})",
+        )

@@ -1,0 +1,228 @@
+"""Retire a consumer: delete its groups, and then its records in the database.
+
+The brokers come first, because only the database shows that a group is this application's.
+"""
+
+import json
+from collections import Counter
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass, replace
+from typing import cast
+
+from postroom.abilities.audit_reader import AuditReader
+from postroom.abilities.gap_log import CLEARED, GapLog, open_gaps, write_gap
+from postroom.abilities.tasks import ScheduleRecord
+from postroom.broker import Broker, Builder, Keeper, QueueStatus
+from postroom.checks.takeovers import GUIDE, unfinished_takeovers
+from postroom.consumer import Consumer
+from postroom.errors import ConsumerNotFound, InvalidOperation, SchemaMismatch, StoreUnavailable
+from postroom.operations.changes.consumer_change import (
+    ConsumerChangeResult,
+    Progress,
+    require_stopped,
+    stored_pages,
+)
+from postroom.operations.changes.drain import group_queues
+from postroom.operations.changes.execute import announce
+from postroom.operations.groups import introduce, queue_size
+from postroom.operations.notices import broker_title
+from postroom.operations.selection import known_consumers
+from postroom.operations.sources import Database, Sources
+from postroom.settings import suggestion
+from postroom.store import consumer_of, inbox_route, periodic_task_of
+
+RETIRE = "retire"
+"""The action of the audit record."""
+_IDS_PER_TRANSACTION = 5000
+
+
+@dataclass
+class Retirement:
+    """The `ConsumerPlan` of a retirement."""
+
+    sources: Sources
+    name: str
+    database: Database
+    queues: Mapping[tuple[str, str], Sequence[QueueStatus]]
+    """By broker and group."""
+    consumer: Consumer | None
+    """Its declaration, if there is one, which tells what other teams own."""
+
+    async def count(self) -> ConsumerChangeResult:
+        """Return what it would delete."""
+        stored = Counter[str]()
+        async for page in stored_pages(self.database, self.name, handled=True):
+            stored.update(row.state.value for row in page)
+        ids, versions = await self.database.abilities.require_movable().count_ids(self.name)
+        queues = [queue for own in self.queues.values() for queue in own]
+        return ConsumerChangeResult(
+            stored=dict(stored),
+            queued=sum(queue_size(queue) + queue.dead for queue in queues),
+            ids=ids,
+            versions=versions,
+            retired=True,
+            warnings=self.sources.notices,
+        )
+
+    async def run(self, actor: str, progress: Progress) -> ConsumerChangeResult:
+        """Delete it all; the audit record comes first, so that no deletion lacks one."""
+        counts = await self.count()
+        store = self.database.abilities.require_movable()
+        stored = sum(counts.stored.values())
+        detail = _detail(self.name)
+        audit = self.database.abilities.require_audit_writer()
+        await audit.record(RETIRE, actor=actor, detail=detail, count=stored + counts.queued)
+        await self._drop_groups()
+        deleted = 0
+        async for page in stored_pages(self.database, self.name, handled=True):
+            await store.delete_rows([row.seq for row in page])
+            deleted += len(page)
+            progress("deleting stored messages", deleted, max(stored, deleted))
+        deleted = 0
+        while count := await store.delete_ids(self.name, limit=_IDS_PER_TRANSACTION):
+            deleted += count
+            progress("deleting ids", deleted, max(counts.ids + counts.versions, deleted))
+        await self._delete_records(actor)
+        announce(self.sources, RETIRE, stored + counts.queued)
+        return replace(counts, warnings=self.sources.notices)
+
+    async def _drop_groups(self) -> None:
+        for broker_name, group in self.queues:
+            broker = self.sources.postroom.brokers[broker_name]
+            try:
+                await cast("Keeper", broker).drop_group(group)
+            except InvalidOperation:
+                # A driver refuses to delete what another team owns, which the plan has noted.
+                if _owns_queue(self.consumer):
+                    raise
+
+    async def _delete_records(self, actor: str) -> None:
+        abilities, name = self.database.abilities, self.name
+        store, route = abilities.require_movable(), inbox_route(name)
+        log = GapLog(abilities.store)
+        await log.update()
+        for gap in open_gaps(log.recorded, log.cleared):
+            if gap.group in _groups(self.sources, name):
+                await write_gap(abilities.require_audit_writer(), CLEARED, gap, actor=actor)
+        await store.delete_schedules(name, await scheduled_tasks(self.database, name))
+        for relay in (await abilities.quick_stats()).relays:
+            if relay.routes == (route,):  # the heartbeat of a killed worker
+                await abilities.store.leave(relay.name)
+        for paused in await abilities.pauses():
+            owner, _ = periodic_task_of(paused) or (consumer_of(paused), None)
+            if owner == name and abilities.pausable is not None:
+                await abilities.pausable.resume(paused, actor=actor, reason="retired")
+        workers = [worker.name for worker in await abilities.workers() if worker.consumer == name]
+        await store.delete_consumer(name, workers)
+
+
+async def scheduled_tasks(database: Database, consumer: str) -> dict[str, ScheduleRecord]:
+    """Return the records of the consumer's periodic tasks by name; none without their table."""
+    try:
+        records = await database.abilities.schedules()
+    except SchemaMismatch:
+        return {}
+    return {record.name: record for record in records if record.consumer == consumer}
+
+
+async def plan_retirement(sources: Sources, name: str, *, force: bool) -> Retirement:
+    """Refuse a consumer that runs, or whose name the database does not know."""
+    database = sources.inbox(name)
+    require_up(sources)
+    database.abilities.require_movable()
+    if not force and name not in sources.homes:
+        await _require_known(database, name)
+    queues = await own_queues_of(sources, name)
+    await require_stopped(database, name, [queue for own in queues.values() for queue in own])
+    for route in sources.postroom.routes:
+        if name in route.consumers:
+            text = f"route {route.name} still names {name}, so producers store new messages for it"
+            sources.warn("still_declared", text)
+    if name in sources.homes:
+        text = (
+            f"the code still has {name}; if it starts again, it handles all that a broker has "
+            "kept a second time"
+        )
+        sources.warn("still_declared", text)
+    others = [consumer for consumer in sources.consumers if consumer.name != name]
+    stores = [home.store for home in sources.databases]
+    for takeover in await unfinished_takeovers(stores, others, sources.postroom.consumers):
+        if takeover.old == name:
+            text = (
+                f"{takeover.new} has handlers for types of {name}; unless it should handle them "
+                f"anew, run `postroom {' '.join(takeover.command)}` instead (see {GUIDE})"
+            )
+            sources.warn("not_moved", text)
+    declared = next((consumer for consumer in sources.consumers if consumer.name == name), None)
+    return Retirement(sources, name, database, queues, declared)
+
+
+def require_up(sources: Sources) -> None:
+    """Raise StoreUnavailable if one of the consumers' databases is down."""
+    for notice in sources.notices:
+        if notice.code == "store_unreachable":
+            raise StoreUnavailable(notice.message)
+
+
+async def _require_known(database: Database, name: str) -> None:
+    abilities = database.abilities
+    known = {*known_consumers(await abilities.quick_stats())}
+    known |= {worker.consumer for worker in await abilities.workers()}
+    known |= set(filter(None, map(consumer_of, await abilities.pauses())))
+    if name in known or await scheduled_tasks(database, name):
+        return
+    async for record in AuditReader(database.store).new_records():
+        if record.action == RETIRE and record.detail == _detail(name):
+            return
+    raise ConsumerNotFound(
+        f"{database.title} has no consumer {name!r:.80}, so a group of that name may be another "
+        f"service's{f' ({suggestion(name, sorted(known))})' if known else ''}",
+        fix="use the application that had it; if its database is gone, pass force=True",
+    )
+
+
+def _detail(name: str) -> str:
+    return json.dumps({"consumer": name}, ensure_ascii=False)
+
+
+async def own_queues_of(sources: Sources, name: str) -> dict[tuple[str, str], list[QueueStatus]]:
+    """Return the consumer's queues by broker and group; refuse one that another consumer reads."""
+    postroom, queues = sources.postroom, {}
+    introduce(postroom, [name])
+    for broker_name, broker in postroom.brokers.items():
+        for group in _groups(sources, name):
+            listed = await group_queues(broker, group)
+            if not listed:
+                continue
+            if reader := _other_reader(sources, broker_name, broker, group):
+                text = (
+                    f"{broker_title(broker_name)}: group {group} stays, because {reader} reads it"
+                )
+                sources.note("not_deleted", text)
+                continue
+            is_own = _owns_queue(sources.receiver(broker_name, group))
+            if not is_own:
+                text = f"the queue or group in the source of {name} stays; tell its owner"
+                sources.note("not_deleted", text)
+            queues[broker_name, group] = listed if is_own else []
+    return queues
+
+
+def _groups(sources: Sources, name: str) -> list[str]:
+    outbox = sources.postroom.name
+    return [name] if outbox is None else [name, f"{name}@{outbox}"]
+
+
+def _owns_queue(consumer: Consumer | None) -> bool:
+    return consumer is None or not consumer.source.other_than("exchanges", "start")
+
+
+def _other_reader(sources: Sources, broker_name: str, broker: Broker, group: str) -> str | None:
+    """Return a consumer whose `Source` names the group, as one way to keep it after a rename."""
+    parts = broker.topology({group: ()}) if isinstance(broker, Builder) else ()
+    names = {group, *(part.name for part in parts if not part.foreign)}
+    for consumer in sources.consumers:
+        is_other = consumer.broker == broker_name and consumer.group != group
+        if is_other and {consumer.source.queue, consumer.source.group} & names:
+            return consumer.name
+    return None
