@@ -93,6 +93,7 @@ nav:
   - Operating:
       - guides/tracing.md
       - guides/console.md
+      - guides/changing.md
       - guides/incident.md
       - guides/reconcile.md
       - guides/hosted-databases.md
