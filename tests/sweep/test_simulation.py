@@ -177,7 +177,11 @@ def test_every_option_is_simulated():
 def test_every_command_is_simulated():
     called = set(re.findall(r"operations\.(\w+)\(", inspect.getsource(commands)))
 
-    assert called == {name for name in vars(Operations) if not name.startswith("_")}
+    # These need other code and stopped workers; tests/operations/moving kills them in each step.
+    between_deployments = {"move", "retire"}
+
+    commands_of_api = {name for name in vars(Operations) if not name.startswith("_")}
+    assert called == commands_of_api - between_deployments
 
 
 def test_the_generator_uses_every_action_and_value():

@@ -4,8 +4,9 @@ from collections.abc import Collection, Mapping, Sequence
 from datetime import datetime
 from typing import NamedTuple, Protocol, runtime_checkable
 
+from postroom.errors import InvalidOperation
 from postroom.message import Entry
-from postroom.store import Kept
+from postroom.store import Kept, Store
 
 
 class InboxRow(NamedTuple):
@@ -26,9 +27,8 @@ class VersionRow(NamedTuple):
     changed_at: int
 
 
-@runtime_checkable
-class MovesConsumers(Protocol):
-    """Optional. Each call is one transaction, and repeating it changes nothing more."""
+class ConsumerTables(Protocol):
+    """Each call is one transaction, and repeating it changes nothing more."""
 
     async def count_ids(self, consumer: str) -> tuple[int, int]:
         """Return the number of the consumer's inbox rows, and of its key versions."""
@@ -91,3 +91,19 @@ class MovesConsumers(Protocol):
     async def delete_consumer(self, consumer: str, workers: Collection[str]) -> None:
         """Delete these workers, and the consumer's start counts, limits and cancellations."""
         ...
+
+
+@runtime_checkable
+class MovesConsumers(Protocol):
+    """Optional: a store whose consumers can be moved and retired."""
+
+    def consumer_tables(self) -> ConsumerTables:
+        """Return the steps for that."""
+        ...
+
+
+def consumer_tables(store: Store) -> ConsumerTables:
+    """Return those of the store, or raise InvalidOperation."""
+    if not isinstance(store, MovesConsumers):
+        raise InvalidOperation(f"the {store.name} store driver cannot move or retire consumers")
+    return store.consumer_tables()

@@ -8,7 +8,6 @@ from typing import Protocol, runtime_checkable
 from postroom.abilities.archiving import Archivable
 from postroom.abilities.browsing import Browsable, RangeSearchable
 from postroom.abilities.erasing import Erasable
-from postroom.abilities.moving import MovesConsumers
 from postroom.abilities.reconciling import Reconcilable
 from postroom.abilities.store_extensions import Positioned, VersionAges
 from postroom.abilities.tasks import RunsTasks, ScheduleRecord
@@ -178,12 +177,6 @@ class Abilities:
         """Return the store, or raise InvalidOperation."""
         if not isinstance(store := self.store, Archivable):
             raise InvalidOperation(f"the {store.name} store driver does not support archives")
-        return store
-
-    def require_movable(self) -> MovesConsumers:
-        """Return the store, or raise InvalidOperation."""
-        if not isinstance(store := self.store, MovesConsumers):
-            raise InvalidOperation(f"the {store.name} store driver cannot move or retire consumers")
         return store
 
     def require_reconcilable(self) -> Reconcilable:

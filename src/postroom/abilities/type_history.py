@@ -6,7 +6,8 @@ from datetime import timedelta
 
 from postroom.abilities.workers import TypeHistory, Worker
 
-_INBOX_PRECISION = timedelta(seconds=1)
+INBOX_PRECISION = timedelta(seconds=1)
+"""How far the time of an inbox row may be from that of its transaction."""
 
 
 def type_histories(
@@ -27,7 +28,7 @@ def type_histories(
                 handler=stats.handler,
                 first_at=worker.started_at,
                 last_at=worker.seen_at,
-                ids_until_at=worker.seen_at + silence + _INBOX_PRECISION,
+                ids_until_at=worker.seen_at + silence + INBOX_PRECISION,
                 last_success_at=stats.last_success_at,
             )
             histories[stats.type] = _joined(histories.get(stats.type), history)

@@ -177,8 +177,10 @@ class Runner:
         stores = [consumer.store] if isinstance(consumer.store, Store) else []
         with suppress(Exception):  # the consumer reports an outage itself
             async with timeout_after(_TAKEOVER_CHECK_SECONDS):
-                for finding in await takeover_warnings(stores, [consumer], application):
-                    self._resources.warn(finding)
+                known = [*self.undeclared_consumers, consumer]
+                for finding in await takeover_warnings(stores, known, application):
+                    if finding.consumer == consumer.name:
+                        self._resources.warn(finding)
 
     async def _consume(
         self, consumer: Consumer, broker: Broker | None, stop: asyncio.Event

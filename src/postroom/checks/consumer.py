@@ -75,8 +75,9 @@ def successors(inboxes: Sequence[InboxStatus], now: datetime) -> Iterator[Findin
                     problem=f"it started {span(gap)} after {old.consumer} became inactive; if it "
                     f"was renamed, messages that {old.consumer} handled take effect again when "
                     "they are redelivered",
-                    fix=f"if so, run `postroom move {old.consumer} {new.consumer}`; if it is a "
-                    f"different consumer, run `postroom retire {old.consumer}`",
+                    fix=f"name it {old.consumer} again, or run `postroom move {old.consumer} "
+                    f"{new.consumer}`; if it is a different consumer, run `postroom retire "
+                    f"{old.consumer}`",
                 )
 
 
@@ -111,8 +112,8 @@ def _new_name(consumer: str, inactive: Sequence[str]) -> Finding:
         about=f"consumer {consumer}",
         problem=f"its name is new, and these consumers are inactive: {', '.join(inactive)}; if it "
         "was renamed, redelivered messages take effect a second time",
-        fix=f"if so, run `postroom move OLD {consumer}` before it starts, or restore the old name; "
-        "if it is a different consumer, ignore this",
+        fix=f"restore the old name, or run `postroom move OLD {consumer}`; if it is a different "
+        "consumer, ignore this",
     )
 
 

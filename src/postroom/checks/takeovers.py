@@ -49,7 +49,7 @@ class Takeover:
     types: Sequence[TypeHistory]
     """As the old consumer had them."""
     certain: Collection[str]
-    """Those whose function has kept its name, and is known to have left the old consumer."""
+    """Those whose function has kept its name, and has left a consumer that still exists."""
     since: datetime | None
     """When the new consumer's first worker with them started."""
 
@@ -118,15 +118,14 @@ def takeovers(
             if not covers(current[new], name) or was_shared(history, own):
                 continue
             is_same = current[new].get(name) == history.handler
-            signs = old not in alive, is_same, new in in_application
-            if not covers(current[old], history.type):
-                is_certain = is_same
-            elif old not in declared and new in declared and sum(signs) > 1:
-                is_certain = all(signs)
-            else:
+            is_given_up = not covers(current[old], history.type)
+            signs_of_rename = old not in alive, is_same, new in in_application
+            may_be_renamed = old not in declared and new in declared and sum(signs_of_rename) > 1
+            if not (is_given_up or may_be_renamed):
                 continue
             taken.append(history)
-            certain += [history.type] if is_certain else []
+            # A new name for the same code is also how a team rebuilds a table.
+            certain += [history.type] if is_given_up and is_same else []
             starts += [own.first_at] if own and not own.is_given_up else []
         if taken:
             yield Takeover(old, new, taken, certain, min(starts, default=None))

@@ -92,7 +92,7 @@ class ConsumerOptions:
     """A consumer's name, options and handlers, which do not change while it runs."""
 
     name: str = field(kw_only=False)
-    """Part of the inbox key, and the consumer group on the broker; never change it."""
+    """Part of the inbox key, and the consumer group on the broker; see `postroom move`."""
     begin: Begin
     """Returns a context manager that yields a connection or session in an open transaction, commits
     on exit and rolls back on an error: `engine.begin`, `sessionmaker.begin`, their async forms, or

@@ -14,11 +14,11 @@ from postroom.abilities.optional import Abilities
 from postroom.abilities.reconciling import SentRow
 from postroom.abilities.reserved_rows import PruneRecord
 from postroom.abilities.store_extensions import POSITIONS_KEPT
+from postroom.abilities.type_history import INBOX_PRECISION
 from postroom.consumer import Consumer
 from postroom.operations.sources import Database, Sources
 from postroom.store import AuditRecord, Store, consumer_of
 
-_INBOX_PRECISION = timedelta(seconds=1)
 _NEVER = datetime(1970, 1, 1, tzinfo=UTC)
 
 
@@ -99,7 +99,7 @@ class AuditHistory:
         They are by consumer; the empty name stands for all consumers.
         """
         await self.update()
-        margin = await self._skew(sources) + _INBOX_PRECISION
+        margin = await self._skew(sources) + INBOX_PRECISION
         return {name: cutoff + margin for name, cutoff in self._inbox_cutoffs.items()}
 
     async def _skew(self, sources: Sources) -> timedelta:
@@ -116,7 +116,7 @@ class AuditHistory:
         now = await store.now()
         # A job of the user's own may delete old ids without an audit record.
         oldest = next((inbox.first_at for inbox in inboxes if inbox.consumer == name), now)
-        assumed = min(oldest, now - retention) + await self._skew(sources) + _INBOX_PRECISION
+        assumed = min(oldest, now - retention) + await self._skew(sources) + INBOX_PRECISION
         return to_micros(max(assumed, cutoffs.get(name, _NEVER), cutoffs.get("", _NEVER)))
 
 

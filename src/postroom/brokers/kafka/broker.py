@@ -431,6 +431,10 @@ class KafkaBroker:
             await self._delete("topic", self._names.dead(group))
         return lag + (letters or 0)
 
+    def _group_id(self, group: str) -> str:
+        """Return the name by which another consumer's `Source` could name the group."""
+        return self._names.group(group)
+
     async def _count_dead_letters(self, group: str) -> int | None:
         """Return None if the group has no dead-letter topic; another topic may have that name."""
         name = self._names.dead(group)

@@ -2,7 +2,10 @@
 
 from collections.abc import Collection, Mapping, Sequence
 from dataclasses import dataclass, replace
+from datetime import UTC, datetime
+from typing import cast
 
+from postroom.abilities.moving import ConsumerTables, consumer_tables
 from postroom.abilities.type_history import type_histories
 from postroom.abilities.workers import TypeHistory
 from postroom.broker import ALL_TOPICS, Broker, Keeper, QueueStatus, Source
@@ -11,7 +14,7 @@ from postroom.consumer import Consumer
 from postroom.consumer.topics import topics_of
 from postroom.errors import ConsumerNotFound, InvalidOperation, UnknownType
 from postroom.ids import every_delivery
-from postroom.message import Message, State
+from postroom.message import Entry, Message, State
 from postroom.operations.changes.consumer_change import require_stopped, stored_pages
 from postroom.operations.changes.drain import group_queues
 from postroom.operations.changes.retire import own_queues_of, require_up
@@ -20,9 +23,12 @@ from postroom.operations.notices import counted
 from postroom.operations.sources import Database, Sources
 from postroom.route import Routes, retyped, type_title
 from postroom.settings import suggestion
-from postroom.store import Store, inbox_route
+from postroom.store import Pausable, Pause, Store, inbox_route
 
 Histories = Mapping[str, TypeHistory]
+NEVER = datetime(1970, 1, 1, tzinfo=UTC)
+FOREVER = datetime(9999, 1, 1, tzinfo=UTC)
+_UNFINISHED = "a move has not finished"
 
 
 @dataclass(frozen=True, slots=True)
@@ -35,6 +41,7 @@ class Side:
     database: Database
     broker: Broker | None
     histories: Histories
+    tables: ConsumerTables
 
     @property
     def name(self) -> str:
@@ -45,6 +52,15 @@ class Side:
     def ignores_unknown(self) -> bool:
         """Whether it skips the types that it has no handler for."""
         return self.consumer.errors.get(UnknownType) == "ignore"
+
+    @property
+    def pauses(self) -> Pausable:
+        """Its store; all that can move consumers keep pauses."""
+        return cast("Pausable", self.database.store)
+
+    async def pause_of(self, route: str) -> Pause | None:
+        """Return a pause in its database."""
+        return (await self.database.abilities.pauses()).get(route)
 
     async def queues(self) -> list[QueueStatus]:
         """Return the queues that its group has now."""
@@ -70,7 +86,7 @@ class MovePlan:
     @property
     def pause_reason(self) -> str:
         """The reason of the pauses that keep workers from starting before the move has finished."""
-        return f"a move has not finished; run `postroom move {self.old.name} {self.new.name}` again"
+        return f"{_UNFINISHED}; run `postroom move {self.old.name} {self.new.name}` again"
 
     @property
     def uses_broker(self) -> bool:
@@ -78,6 +94,21 @@ class MovePlan:
         source, former = self.new.consumer.source, self.old.consumer.source
         is_same = (source.queue, source.group) == (former.queue, former.group) != (None, None)
         return not (self.is_repeat or is_same)
+
+    @property
+    def ids_until(self) -> datetime:
+        """Later ids do not count: the old consumer ran without the handlers, and only ignored."""
+        histories = map(self.old.histories.get, self.types)
+        return max(
+            each.ids_until_at if each and each.is_given_up else FOREVER for each in histories
+        )
+
+    @property
+    def is_local(self) -> bool:
+        """Whether the producers write all moving types to the inbox, and publish none."""
+        routes = self.new.consumer.routes or Routes()
+        own = (routes.of_type(name) for name in self.types)
+        return all(route is not None and not route.uses_broker for route in own)
 
     @property
     def topics(self) -> list[str]:
@@ -97,6 +128,9 @@ class MovePlan:
     def unused_topics(self) -> list[str]:
         """Those that the old consumer is known not to need; a shared one has another name."""
         prefix = self.new.consumer.handlers.matcher.prefix
+        source = self.old.consumer.source
+        if source.queue and not source.exchanges:
+            return []  # its owner has bound it
         if self.old.is_declared:
             return [topic for topic in self.topics if topic not in self.old.consumer.topics]
         return [topic for topic in self.topics if topic.removeprefix(prefix) in self.types]
@@ -124,6 +158,10 @@ class MovePlan:
             if name := next((name for name in self.types if covers([name], former)), None):
                 return name
         return None
+
+    def moves(self, row: Entry) -> bool:
+        """Return whether a stored message of the old consumer moves."""
+        return not row.unreadable and self.moving_type(row.message) is not None
 
     def stays(self, message: Message) -> bool:
         """Return whether the old consumer keeps a handler for the message."""
@@ -189,11 +227,11 @@ async def _sides(
         old_home = Database(old_store, old_name)
     sides = []
     for consumer, home in ((old, old_home), (new, sources.inbox(new_name))):
-        home.abilities.require_movable()
+        tables = consumer_tables(home.store)
         workers = await home.abilities.workers()
         histories = type_histories(worker for worker in workers if worker.consumer == consumer.name)
         broker = postroom.broker_of(consumer)
-        sides.append(Side(consumer, consumer.name in declared, home, broker, histories))
+        sides.append(Side(consumer, consumer.name in declared, home, broker, histories, tables))
     return sides[0], sides[1]
 
 
@@ -244,9 +282,14 @@ def _nothing_to_move(old: Side, new: Side, had: Collection[str]) -> Exception:
 
 async def _check(plan: MovePlan) -> None:
     old, new = plan.old, plan.new
-    pause = (await new.database.abilities.pauses()).get(inbox_route(new.name))
     # A killed move's own subscription may still be listed.
-    is_resumed = pause is not None and pause.reason == plan.pause_reason
+    is_resumed = False
+    for side in (old, new):
+        pause = await side.pause_of(inbox_route(side.name))
+        if pause is not None and pause.reason.startswith(_UNFINISHED):
+            if pause.reason != plan.pause_reason:
+                raise InvalidOperation(f"consumer {side.name}: {pause.reason}")
+            is_resumed = True
     backlog = 0
     for side in (old, new):
         queues = []
@@ -256,6 +299,13 @@ async def _check(plan: MovePlan) -> None:
             _check_broker(plan, side, queues)
         await require_stopped(side.database, side.name, () if is_resumed else queues)
         backlog += sum(map(queue_size, queues))
+    needs_group = plan.uses_broker and old.broker and not (old.is_declared or plan.is_local)
+    if needs_group and not is_resumed and not await old.queues():
+        raise InvalidOperation(
+            f"{old.name} has no group in the broker, so its backlog cannot be found",
+            fix="if it had a `Source` or no broker, keep it in the code for the move, with those "
+            "options and without the handlers",
+        )
     if not plan.is_repeat:
         _check_topics(plan)
         await _check_shared(plan, backlog)
@@ -291,16 +341,21 @@ def _check_broker(plan: MovePlan, side: Side, queues: Sequence[QueueStatus]) -> 
 def _check_topics(plan: MovePlan) -> None:
     """On a shared topic, a type without a handler would block its keys."""
     old, new = plan.old, plan.new
+    if (queue := old.consumer.source.queue) and plan.uses_broker:
+        text = f"what reaches the queue {queue} after the move does not get to {new.name}"
+        plan.sources.warn("still_subscribed", f"{text}; first have its owner send the types there")
     shared = [topic for topic in plan.topics if topic not in plan.unused_topics]
-    if plan.retires or not shared or None in (old.broker, new.broker) or new.consumer.is_local:
+    if plan.retires or not shared or None in (old.broker, new.broker) or plan.is_local:
         return
     fix = 'set errors={UnknownType: "ignore"}'
     if not old.is_declared:
         text = f"{old.name} may still receive the moved types on {', '.join(shared)}: {fix} there"
         plan.sources.warn("still_subscribed", f"{text}, or run `postroom topology --prune`")
         return
-    needs_all = all(covers(new.consumer.handlers.names(), name) for name in plan.remaining)
-    for side in (old,) if needs_all else (old, new):
+    is_split = any(topic in old.consumer.topics for topic in shared) and not all(
+        covers(new.consumer.handlers.names(), name) for name in plan.remaining
+    )
+    for side in (old, new) if is_split else (old,):
         if not side.ignores_unknown:
             raise InvalidOperation(
                 f"consumer {side.name} would receive types that it has no handler for, on "

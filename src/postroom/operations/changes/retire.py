@@ -11,6 +11,7 @@ from typing import cast
 
 from postroom.abilities.audit_reader import AuditReader
 from postroom.abilities.gap_log import CLEARED, GapLog, open_gaps, write_gap
+from postroom.abilities.moving import consumer_tables
 from postroom.abilities.tasks import ScheduleRecord
 from postroom.broker import Broker, Builder, Keeper, QueueStatus
 from postroom.checks.takeovers import GUIDE, unfinished_takeovers
@@ -25,7 +26,6 @@ from postroom.operations.changes.consumer_change import (
 from postroom.operations.changes.drain import group_queues
 from postroom.operations.changes.execute import announce
 from postroom.operations.groups import introduce, queue_size
-from postroom.operations.notices import broker_title
 from postroom.operations.selection import known_consumers
 from postroom.operations.sources import Database, Sources
 from postroom.settings import suggestion
@@ -53,7 +53,7 @@ class Retirement:
         stored = Counter[str]()
         async for page in stored_pages(self.database, self.name, handled=True):
             stored.update(row.state.value for row in page)
-        ids, versions = await self.database.abilities.require_movable().count_ids(self.name)
+        ids, versions = await consumer_tables(self.database.store).count_ids(self.name)
         queues = [queue for own in self.queues.values() for queue in own]
         return ConsumerChangeResult(
             stored=dict(stored),
@@ -67,7 +67,7 @@ class Retirement:
     async def run(self, actor: str, progress: Progress) -> ConsumerChangeResult:
         """Delete it all; the audit record comes first, so that no deletion lacks one."""
         counts = await self.count()
-        store = self.database.abilities.require_movable()
+        store = consumer_tables(self.database.store)
         stored = sum(counts.stored.values())
         detail = _detail(self.name)
         audit = self.database.abilities.require_audit_writer()
@@ -98,7 +98,7 @@ class Retirement:
 
     async def _delete_records(self, actor: str) -> None:
         abilities, name = self.database.abilities, self.name
-        store, route = abilities.require_movable(), inbox_route(name)
+        store, route = consumer_tables(abilities.store), inbox_route(name)
         log = GapLog(abilities.store)
         await log.update()
         for gap in open_gaps(log.recorded, log.cleared):
@@ -129,7 +129,7 @@ async def plan_retirement(sources: Sources, name: str, *, force: bool) -> Retire
     """Refuse a consumer that runs, or whose name the database does not know."""
     database = sources.inbox(name)
     require_up(sources)
-    database.abilities.require_movable()
+    consumer_tables(database.store)
     if not force and name not in sources.homes:
         await _require_known(database, name)
     queues = await own_queues_of(sources, name)
@@ -186,31 +186,28 @@ def _detail(name: str) -> str:
 
 
 async def own_queues_of(sources: Sources, name: str) -> dict[tuple[str, str], list[QueueStatus]]:
-    """Return the consumer's queues by broker and group; refuse one that another consumer reads."""
+    """Return the consumer's queues by broker and group, except those that another one reads."""
     postroom, queues = sources.postroom, {}
     introduce(postroom, [name])
     for broker_name, broker in postroom.brokers.items():
         for group in _groups(sources, name):
-            listed = await group_queues(broker, group)
-            if not listed:
-                continue
-            if reader := _other_reader(sources, broker_name, broker, group):
-                text = (
-                    f"{broker_title(broker_name)}: group {group} stays, because {reader} reads it"
-                )
-                sources.note("not_deleted", text)
-                continue
-            is_own = _owns_queue(sources.receiver(broker_name, group))
-            if not is_own:
-                text = f"the queue or group in the source of {name} stays; tell its owner"
-                sources.note("not_deleted", text)
-            queues[broker_name, group] = listed if is_own else []
+            if listed := await group_queues(broker, group):
+                break  # beside a tenant's group, one with the plain name is another consumer's
+        else:
+            continue
+        if reader := _other_reader(sources, broker_name, broker, group):
+            sources.note("not_deleted", f"group {group} stays, because {reader} reads it")
+        elif _owns_queue(sources.receiver(broker_name, group)):
+            queues[broker_name, group] = listed
+        else:
+            sources.note("not_deleted", f"what the `Source` of {name} names stays; tell its owner")
+            queues[broker_name, group] = []  # it may still have dead letters of its own
     return queues
 
 
 def _groups(sources: Sources, name: str) -> list[str]:
     outbox = sources.postroom.name
-    return [name] if outbox is None else [name, f"{name}@{outbox}"]
+    return [name] if outbox is None else [f"{name}@{outbox}", name]
 
 
 def _owns_queue(consumer: Consumer | None) -> bool:
@@ -220,7 +217,8 @@ def _owns_queue(consumer: Consumer | None) -> bool:
 def _other_reader(sources: Sources, broker_name: str, broker: Broker, group: str) -> str | None:
     """Return a consumer whose `Source` names the group, as one way to keep it after a rename."""
     parts = broker.topology({group: ()}) if isinstance(broker, Builder) else ()
-    names = {group, *(part.name for part in parts if not part.foreign)}
+    exact_name = getattr(broker, "_group_id", str)(group)
+    names = {exact_name, *(part.name for part in parts if not part.foreign)}
     for consumer in sources.consumers:
         is_other = consumer.broker == broker_name and consumer.group != group
         if is_other and {consumer.source.queue, consumer.source.group} & names:

@@ -103,12 +103,14 @@ class Account:
             self._takeovers = await unfinished_takeovers(
                 stores, sources.consumers, sources.postroom.consumers
             )
-        for takeover in (each for each in self._takeovers or () if each.new == self.name):
+        for takeover in self._takeovers or ():
             store = sources.inbox(takeover.old).store
-            for history in takeover.types if isinstance(store, MovesConsumers) else ():
+            if takeover.new != self.name or not isinstance(store, MovesConsumers):
+                continue
+            for history in takeover.types:
                 ids = [row.id for row in rows if covers([history.type], row.type)]
-                times = await cast("MovesConsumers", store).handled_times(takeover.old, ids)
-                former = {name for name in times if times[name] <= history.ids_until_at}
+                times = await store.consumer_tables().handled_times(takeover.old, ids)
+                former = {row_id for row_id, at in times.items() if at <= history.ids_until_at}
                 is_certain = history.type in takeover.certain
                 self._by_former[takeover.old, is_certain] += len(former)
                 handled |= former if is_certain else set()

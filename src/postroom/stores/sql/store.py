@@ -6,14 +6,13 @@ from collections.abc import Collection, Mapping, Sequence
 from contextlib import suppress
 from datetime import datetime, timedelta
 from functools import cached_property, partial
-from typing import Any, TypeVar, cast
+from typing import TYPE_CHECKING, Any, TypeVar, cast
 
 from postroom._internal.clock import nearest_moment, span_micros, to_micros
 from postroom.abilities.browsing import Checksum, DeadRows, Participants, Place
 from postroom.abilities.debouncing import QueuedRow
 from postroom.abilities.erasing import KeyRow, Subject, Trace
 from postroom.abilities.finding_work import NewRow, WaitResult
-from postroom.abilities.moving import InboxRow, VersionRow
 from postroom.abilities.optional import Abilities
 from postroom.abilities.reconciling import SentRow
 from postroom.abilities.reserved_rows import all_workers, bucket_key, is_consumer, retention_key
@@ -58,7 +57,6 @@ from postroom.stores.sql import (
     history,
     leases,
     migrations,
-    moving,
     pauses,
     positions,
     reconciling,
@@ -74,6 +72,9 @@ from postroom.stores.sql.queries import Migration
 from postroom.stores.sql.scheduled_counts import ScheduledCounts
 from postroom.stores.sql.statements import SqlWriter
 from postroom.stores.token_bucket import reserve
+
+if TYPE_CHECKING:
+    from postroom.abilities.moving import ConsumerTables
 
 T = TypeVar("T")
 
@@ -772,93 +773,13 @@ class SqlStore(SqlWriter):
         if names:
             await self._dialect.write(lambda tx: workers.delete(tx, names), admin=True)
 
-    # The methods of `MovesConsumers`
+    # The method of `MovesConsumers`
 
-    async def count_ids(self, consumer: str) -> tuple[int, int]:
-        """Return the number of the consumer's inbox rows, and of its key versions."""
-        ((ids, versions),) = await self._rows("count-ids", admin=True, consumer=consumer)
-        return ids, versions
+    def consumer_tables(self) -> "ConsumerTables":
+        """Return the steps of a move or a retirement."""
+        from postroom.stores.sql.moving import SqlConsumerTables  # noqa: PLC0415 - not for a put
 
-    async def inbox_rows(
-        self, consumer: str, *, after: InboxRow | None, limit: int
-    ) -> Sequence[InboxRow]:
-        """Return the next inbox rows, by their time."""
-        read = partial(moving.inbox_rows, consumer=consumer, after=after, limit=limit)
-        return await self._dialect.read(read, admin=True)
-
-    async def version_rows(
-        self, consumer: str, *, after: VersionRow | None, limit: int
-    ) -> Sequence[VersionRow]:
-        """Return the next key versions, by their hash."""
-        read = partial(moving.version_rows, consumer=consumer, after=after, limit=limit)
-        return await self._dialect.read(read, admin=True)
-
-    async def handled_times(self, consumer: str, ids: Collection[str]) -> Mapping[str, datetime]:
-        """Return when the consumer marked those of the ids that its inbox has."""
-        read = partial(moving.handled_times, consumer=consumer, ids=ids)
-        return await self._dialect.read(read, admin=True)
-
-    async def types_of(self, ids: Collection[str]) -> Sequence[tuple[str, str, str]]:
-        """Return the id, type and topic of each row that has one of these ids."""
-        return await self._rows("types-of-ids", admin=True, ids=list(ids)) if ids else ()
-
-    async def add_inbox_rows(self, consumer: str, rows: Sequence[InboxRow]) -> None:
-        """Add the rows that the consumer lacks, with their times."""
-        add = partial(moving.add_rows, query="add-inbox-rows", consumer=consumer, rows=rows)
-        await self._dialect.write(add, admin=True)
-
-    async def add_version_rows(self, consumer: str, rows: Sequence[VersionRow]) -> None:
-        """Add the versions; a key that the consumer has keeps the higher one."""
-        add = partial(moving.add_rows, query="add-version-rows", consumer=consumer, rows=rows)
-        await self._dialect.write(add, admin=True)
-
-    async def store_messages(self, consumer: str, kept: Sequence[Kept]) -> None:
-        """Run `keep` for the consumer's messages."""
-
-        async def write(tx: Transaction) -> None:
-            # Not every dialect's `keep` query leaves out duplicates by itself.
-            by_id = {row.message.id: row for row in kept}
-            new = await reconciling.unmarked(tx, consumer, list(by_id))
-            new -= await moving.stored_ids(tx, inbox_route(consumer), new)
-            if new:
-                await self._keep_in(tx, [row for row in by_id.values() if row.message.id in new])
-
-        await self._dialect.write(write, admin=True)
-
-    async def take_over_rows(
-        self, rows: Sequence[Entry], *, in_place: bool, unmark: Mapping[str, datetime]
-    ) -> None:
-        """Give stored messages to the consumer of their `route`; see `MovesConsumers`."""
-        write = partial(moving.take_over_rows, rows=rows, in_place=in_place, unmark=unmark)
-        await self._dialect.write(write, admin=True)
-
-    async def delete_rows(self, seqs: Sequence[int]) -> None:
-        """Delete these rows, in any state."""
-
-        async def delete(tx: Transaction) -> None:
-            for seq in seqs:
-                await tx.change("delete-row", seq=seq)
-
-        await self._dialect.write(delete, admin=True)
-
-    async def delete_ids(self, consumer: str, *, limit: int) -> int:
-        """Delete about `limit` inbox rows or key versions; return 0 if none was left."""
-        delete = partial(moving.delete_ids, consumer=consumer, limit=limit)
-        return await self._dialect.write(delete, admin=True)
-
-    async def delete_schedules(self, consumer: str, names: Collection[str]) -> None:
-        """Delete the records of these periodic tasks."""
-
-        async def delete(tx: Transaction) -> None:
-            for name in names:
-                await tx.change("delete-schedule", consumer=consumer, name=name)
-
-        await self._dialect.write(delete, admin=True)
-
-    async def delete_consumer(self, consumer: str, workers: Collection[str]) -> None:
-        """Delete these workers, and the consumer's start counts, limits and cancellations."""
-        delete = partial(moving.delete_consumer, consumer=consumer, names=workers)
-        await self._dialect.write(delete, admin=True)
+        return SqlConsumerTables(self._dialect, self._keep_in, self._delete_workers)
 
     # The methods of `Browsable`
 

@@ -5,23 +5,43 @@ from collections import Counter, defaultdict
 from contextlib import AsyncExitStack, ExitStack, asynccontextmanager, contextmanager
 from dataclasses import dataclass, field
 from datetime import timedelta
+from functools import partial
 from itertools import count
 from uuid import uuid4
 
 import pytest
 
 from postroom import Postroom, Route
-from postroom.errors import Undecodable
+from postroom.errors import Undecodable, UnknownType
 from postroom.message import State
 from postroom.operations import Operations, Selection
+from postroom.operations.changes import drain
 from postroom.retry import RetryAfter
 from postroom.store import Query, inbox_route
 from tests.support import mysql, postgresql
 from tests.support.waiting import until
 from tests.system.matrix import brokers
+from tests.system.matrix.site import pairs
 
 ACTOR = "cli:alice"
 _KEYS = 3
+IGNORES = {"errors": {UnknownType: "ignore"}}
+
+
+def on(*names):
+    """Run a test on these pairs of a database and a broker."""
+    return pytest.mark.parametrize("shop", pairs(*names), indirect=True)
+
+
+on_every_driver = on(
+    "sqlite-embedded",
+    "postgresql-rabbitmq",
+    "postgresql-kafka",
+    "mysql-nats",
+    "mariadb-redis",
+    "sqlite-servicebus",
+    "sqlite-sns",
+)
 
 
 @dataclass
@@ -123,8 +143,8 @@ class Shop:
 
     async def publish(self, app):
         async with app.running_relay():
-            await until(lambda: _has_none(app, Query(states=[State.READY], route="default")))
-            await until(lambda: _has_none(app, Query(states=[State.READY], route="orders")))
+            for route in ("default", "orders"):
+                await until(partial(_has_none, app, Query(states=[State.READY], route=route)))
 
     async def leave_unfinished(self, app, consumer, kind):
         """Make a dead letter, and a waiting message with another behind it."""
@@ -175,7 +195,7 @@ class Shop:
     async def handled(self, effects):
         await until(lambda: len(self.effects) >= effects, within=30)
 
-    async def finish(self, app, kinds, *, copies=None):
+    async def finish(self, app, kinds, *, copies=None, producer=None):
         """Run the workers until a last message of each key is done, and check the ledger."""
         copies = copies or {}
         async with self.running(app):
@@ -183,8 +203,8 @@ class Shop:
                 await self.repair(app, consumer.name.removesuffix(self.suffix))
             for kind in kinds.split():
                 for key in range(_KEYS):
-                    self.put(app, kind, f"order-{key}")
-            await self.publish(app)
+                    self.put(producer or app, kind, f"order-{key}")
+            await self.publish(producer or app)
             expected = Counter({sent: copies.get(sent[0], 1) for sent in self.sent})
             await until(
                 lambda: Counter(effect[:3] for effect in self.effects) >= expected, within=30
@@ -194,6 +214,16 @@ class Shop:
         for kind, key, number, consumer in self.effects:
             numbers[kind, key, consumer if kind in copies else None].append(number)
         assert {key: sorted(own) for key, own in numbers.items()} == numbers
+
+
+async def run_old(shop, *, options=None, **consumers):
+    """Leave handled, waiting, held, dead and queued messages of billing."""
+    async with shop.deployed(options=options, **consumers) as app:
+        async with shop.running(app):
+            await shop.send(app, "placed paid", rounds=4)
+            await shop.handled(sum(4 * len(types.split()) for types in consumers.values()))
+            await shop.leave_unfinished(app, "billing", "paid")
+        await shop.send(app, "placed paid", rounds=3)
 
 
 async def _has_none(app, query):
@@ -217,8 +247,10 @@ def database_url(kind, server, folder):
 
 
 @pytest.fixture
-def shop(request, tmp_path):
+def shop(request, tmp_path, monkeypatch):
     """Takes a parameter of `pairs`; by default SQLite and the embedded broker."""
+    if not hasattr(request, "param"):
+        monkeypatch.setattr(drain, "_CHECK_INTERVAL", 0.02)
     name, servers = getattr(request, "param", ("sqlite-embedded", {}))
     database, broker = name.split("-")
     with ExitStack() as stack:

@@ -1,0 +1,188 @@
+"""The steps of a move in the broker: bind, unbind, and store both groups' messages."""
+
+from collections.abc import Awaitable, Callable, Sequence
+from dataclasses import dataclass, replace
+from datetime import datetime, timedelta
+from functools import partial
+from typing import cast
+
+from postroom.abilities.gap_log import RECORDED, write_gap
+from postroom.broker import ALL_TOPICS, Builder, DeadLetter, Delivery, GapReporter, Keeper, Sample
+from postroom.consumer.receiving.delivery import stored_row
+from postroom.consumer.receiving.identifier import Identifier
+from postroom.consumer.receiving.identity import identity_error, message_to_store
+from postroom.consumer.versions import ParkGaps
+from postroom.errors import CodecUnavailable, InvalidOperation
+from postroom.message import Message
+from postroom.operations.changes.consumer_change import Progress
+from postroom.operations.changes.drain import drain
+from postroom.operations.changes.move_plan import FOREVER, NEVER, MovePlan, Side
+from postroom.outcome import Dead
+from postroom.store import Kept
+
+_DEAD_LETTERS_PER_TRANSACTION = 200
+_CLOCK_MARGIN = timedelta(seconds=5)
+"""Between the clocks of the broker and the database."""
+
+
+@dataclass(frozen=True, slots=True)
+class BacklogMove:
+    """Each message is stored before the broker is told."""
+
+    plan: MovePlan
+    progress: Progress
+
+    async def bind_new(self) -> None:
+        """Let the new consumer's group receive its topics from now on."""
+        consumer, broker = self.plan.new.consumer, self.plan.new.broker
+        if isinstance(broker, Builder):
+            await broker.apply_topology({consumer.group: consumer.topics})
+        if broker and (not isinstance(broker, Builder) or consumer.source.start != "earliest"):
+            async with broker.subscribe(consumer.topics, group=consumer.group, prefetch=1):
+                pass  # this fixes the group's position
+
+    async def unbind_old(self) -> None:
+        """Remove the topics that the old consumer no longer needs from its group."""
+        plan, old = self.plan, self.plan.old
+        if plan.retires or not plan.unused_topics or not await old.queues():
+            return
+        try:
+            await cast("Keeper", old.broker).drop_group(old.consumer.group, plan.unused_topics)
+        except InvalidOperation as error:  # another team's queue
+            text = f"{old.name} may still receive {', '.join(plan.unused_topics)}: {error}"
+            plan.sources.warn("still_subscribed", text)
+
+    async def store_dead_letters(self) -> None:
+        """Turn both groups' dead letters into dead rows of their inboxes."""
+        for side in (self.plan.old, self.plan.new):
+            broker, group = side.broker, side.consumer.group
+            if isinstance(broker, Keeper) and any(queue.dead for queue in await side.queues()):
+                read = partial(broker.dead_letters, group, limit=_DEAD_LETTERS_PER_TRANSACTION)
+                while letters := await read():
+                    rows = [self._dead_row(side, letter) for letter in letters]
+                    await side.tables.store_messages(side.name, rows)
+                    await broker.discard_dead(group, [letter.position for letter in letters])
+
+    def _dead_row(self, side: Side, letter: DeadLetter) -> Kept:
+        sample = Sample(message=letter.message)
+        identified = Identifier(self.plan.new.consumer).of_sample(sample)
+        if self.plan.moving_type(identified.message) is None:
+            identified = Identifier(side.consumer).of_sample(sample)
+        outcome = Dead(letter.reason, blocks=False)
+        return Kept(side.name, message_to_store(identified), outcome, letter.attempts)
+
+    async def store_old(self, *, is_last: bool) -> None:
+        """Store the old group's backlog in the old inbox, whose ids drop the duplicates."""
+        plan, old = self.plan, self.plan.old
+        as_new = Identifier(plan.new.consumer)
+        # Without its code, what the old consumer ignores is unknown.
+        as_old = Identifier(old.consumer if old.is_declared else replace(old.consumer, errors={}))
+
+        async def store(deliveries: Sequence[Delivery]) -> None:
+            rows = []
+            for delivery in deliveries:
+                identified = await as_new.of_delivery(delivery)
+                if plan.moving_type(identified.message) is None:
+                    identified = await as_old.of_delivery(delivery)
+                    # In a log, the consumer of an earlier move reads the same messages itself.
+                    is_gone = identified.message.type in plan.gone and _published_at(delivery)
+                    if plan.retires and (is_gone or self._new_ignores(identified.message)):
+                        continue
+                rows += _rows(old, identified)
+            await old.tables.store_messages(old.name, rows)
+
+        topics = await self._old_topics(is_last=is_last)
+        if topics is not None:
+            await self._drain(old, topics, store)
+
+    async def _old_topics(self, *, is_last: bool) -> list[str] | None:
+        """Return the topics to subscribe to; None if the group has no queue for them."""
+        plan, old = self.plan, self.plan.old
+        listed = {queue.topic for queue in await old.queues()}
+        if listed == {ALL_TOPICS}:
+            # One queue has all topics. Subscribing may bind them, and so undo the unbinding.
+            unbound = plan.unused_topics if is_last and not plan.retires else ()
+            own = old.consumer.topics if old.is_declared else ()
+            return [topic for topic in dict.fromkeys([*own, *plan.topics]) if topic not in unbound]
+        # Where a key has one order in all topics, the other topics' messages hold it back.
+        needs_all = plan.retires or (old.broker and old.broker.features.ordered_across_topics)
+        return sorted(listed - {ALL_TOPICS} if needs_all else listed & {*plan.topics}) or None
+
+    async def store_new(self) -> None:
+        """Store the new group's backlog, without what the old consumer has handled."""
+        plan, old, new = self.plan, self.plan.old, self.plan.new
+        identifier = Identifier(new.consumer)
+        history_ends = await self._history_ends()
+
+        async def store(deliveries: Sequence[Delivery]) -> None:
+            rows, old_ids = [], []
+            for delivery in deliveries:
+                identified = await identifier.of_delivery(delivery)
+                message = identified.message
+                kind = plan.moving_type(message)
+                if kind is not None or new.consumer.handlers.find(message) is None:
+                    history_end = history_ends[kind] if kind else min(history_ends.values())
+                    is_history = (_published_at(delivery) or FOREVER) < history_end
+                    if is_history or self._new_ignores(message):
+                        continue
+                    old_ids.append(message.id)
+                rows += _rows(new, identified)
+            times = await old.tables.handled_times(old.name, old_ids)
+            handled = {message_id for message_id, at in times.items() if at <= plan.ids_until}
+            rows = [row for row in rows if row.message.id not in handled]
+            await new.tables.store_messages(new.name, rows)
+
+        await self._drain(new, new.consumer.topics, store)
+
+    def _new_ignores(self, message: Message) -> bool:
+        """`ParkGaps` needs the versions of ignored messages too."""
+        new = self.plan.new
+        is_skipped = new.ignores_unknown and not isinstance(new.consumer.versions, ParkGaps)
+        return is_skipped and new.consumer.handlers.find(message) is None
+
+    async def _history_ends(self) -> dict[str, datetime]:
+        """Return, by type, the time before which a message without an inbox row was handled too.
+
+        Its id was pruned, or its handler has `inbox=False`. Whatever the old consumer had not
+        finished by then is stored by now.
+        """
+        plan, old = self.plan, self.plan.old
+        inboxes = await old.database.store.inboxes(window=timedelta(days=1))
+        oldest = [inbox.first_at + _CLOCK_MARGIN for inbox in inboxes if inbox.consumer == old.name]
+        ends = {}
+        for name in plan.types:
+            history = old.histories.get(name)
+            limits = [history.last_success_at or NEVER] if history else []
+            if plan.new.consumer.handlers.uses_inbox(plan.at_new(Message(type=name, payload=b""))):
+                limits += oldest
+            ends[name] = min(limits, default=NEVER)
+        return ends
+
+    async def _drain(
+        self,
+        side: Side,
+        topics: Sequence[str],
+        store: Callable[[Sequence[Delivery]], Awaitable[None]],
+    ) -> None:
+        broker, group = side.broker, side.consumer.group
+        if broker is None:
+            return
+        if isinstance(broker, GapReporter):
+            audit = side.database.abilities.require_audit_writer()
+            broker.report_gaps(group, partial(write_gap, audit, RECORDED, actor=side.name))
+        progress = partial(self.progress, f"storing the backlog of {side.name}")
+        until = await side.database.store.now()
+        await drain(broker, group, topics, until=until, store=store, progress=progress)
+
+
+def _published_at(delivery: Delivery) -> datetime | None:
+    # See `Dated`.
+    return getattr(delivery, "published_at", None)
+
+
+def _rows(side: Side, delivery: Delivery) -> list[Kept]:
+    """Return the delivery's row, as `store-first` writes it; none if its rules ignore it."""
+    error = identity_error(delivery)
+    if error is not None and error.action in ("pause", "retry"):
+        raise CodecUnavailable(f"a message of {side.name} cannot be identified now: {error.reason}")
+    return [] if error and error.action == "ignore" else [stored_row(side.consumer, delivery)]

@@ -1,0 +1,150 @@
+"""The steps of a move in the databases: stored messages, ids, versions, schedules and gaps."""
+
+from collections.abc import Sequence
+from dataclasses import replace
+from datetime import datetime
+from functools import lru_cache, partial
+from typing import cast
+
+from postroom._derived_ids import MOVED_FROM
+from postroom._internal.clock import to_micros
+from postroom.abilities.gap_log import RECORDED, GapLog, open_gaps, write_gap
+from postroom.abilities.moving import MovesConsumers
+from postroom.abilities.optional import KeepsCancellations
+from postroom.abilities.reserved_rows import all_workers, lacks_handler
+from postroom.abilities.tasks import RunsTasks
+from postroom.abilities.type_history import INBOX_PRECISION
+from postroom.abilities.workers import fingerprint
+from postroom.message import Entry, Message, State
+from postroom.operations.changes.consumer_change import Progress, stored_pages
+from postroom.operations.changes.move_plan import FOREVER, MovePlan
+from postroom.operations.changes.retire import scheduled_tasks
+from postroom.route import local_type
+from postroom.store import IDENTIFIED_AGAIN, inbox_route, periodic_route
+
+_IDS_PER_TRANSACTION = 2000
+
+
+class RecordMove:
+    """Between two databases, a row is written to the new one before the old one deletes it."""
+
+    def __init__(self, plan: MovePlan, progress: Progress) -> None:
+        self.moved = 0
+        """How many stored messages have moved."""
+        self._plan = plan
+        self._old, self._new = plan.old, plan.new
+        self._progress = progress
+        self._is_other_type = lru_cache(maxsize=4096)(self._has_other_handler)
+
+    async def move_rows(self) -> None:
+        """Pass on the stored messages of the moving types, in their order."""
+        old, new = self._old, self._new
+        in_place = old.database is new.database
+        counts = (await old.database.abilities.quick_stats()).counts.get(inbox_route(old.name), {})
+        total, done = sum(counts.values()), 0
+        async for page in stored_pages(old.database, old.name, handled=new.consumer.keep_handled):
+            if rows := list(filter(self._plan.moves, page)):
+                await self._prepare(rows)
+                moved = list(map(self._row_at_new, rows))
+                unmark = await self._ignored_before(moved)
+                await new.tables.take_over_rows(moved, in_place=in_place, unmark=unmark)
+                if not in_place:
+                    await old.tables.delete_rows([row.seq for row in rows])
+                self.moved += len(rows)
+            done += len(page)
+            self._progress("moving stored messages", done, max(total, done))
+
+    async def _prepare(self, rows: Sequence[Entry]) -> None:
+        """Pass on the cancellations, and end the backoff of rows that only lacked their handler."""
+        old_store = cast("KeepsCancellations", self._old.database.store)
+        new_store = cast("KeepsCancellations", self._new.database.store)
+        cancelled = await self._old.database.abilities.cancelled(self._old.name)
+        workers = all_workers(self._new.name)
+        for row in rows:
+            if (actor := cancelled.get(fingerprint(row.message.id))) is not None:
+                await new_store.request_cancel(workers, row.message.id, actor=actor)
+            if _lacks_handler(row):
+                await old_store.make_due(row.seq)
+
+    def _row_at_new(self, row: Entry) -> Entry:
+        message = self._plan.at_new(row.message)
+        message = message.with_headers({MOVED_FROM: self._old.name, **message.headers})
+        row = replace(row, route=inbox_route(self._new.name), message=message)
+        if _lacks_handler(row):
+            return replace(row, error=IDENTIFIED_AGAIN, due_at=row.created_at)
+        return row
+
+    async def _ignored_before(self, rows: Sequence[Entry]) -> dict[str, datetime]:
+        """Return, by id, the time before which the new consumer can only have ignored a message.
+
+        On a shared topic, that has left an inbox row, which would make the message a duplicate.
+        """
+        old, new = self._old, self._new
+        handled = await old.tables.handled_times(old.name, [row.message.id for row in rows])
+        times = {}
+        for message in (row.message for row in rows if row.message.id not in handled):
+            history = new.histories.get(new.consumer.handlers.type_of(message))
+            times[message.id] = FOREVER
+            if history is not None and not history.is_given_up:
+                times[message.id] = history.first_at - INBOX_PRECISION
+        return times
+
+    async def copy_ids(self, total: int) -> None:
+        """Copy the handled ids, except those whose row shows a type that does not move."""
+        old, new = self._old, self._new
+        stores = {home.store for home in (self._plan.sources.main, old.database, new.database)}
+        tables = [store.consumer_tables() for store in stores if isinstance(store, MovesConsumers)]
+        read = partial(old.tables.inbox_rows, old.name, limit=_IDS_PER_TRANSACTION)
+        until, last, done = to_micros(self._plan.ids_until), None, 0
+        while page := await read(after=last):
+            ids = [row.message_id for row in page]
+            known = [row for outbox in tables for row in await outbox.types_of(ids)]
+            others = {row_id for row_id, kind, topic in known if self._is_other_type(kind, topic)}
+            rows = [row for row in page if row.handled_at <= until and row.message_id not in others]
+            await new.tables.add_inbox_rows(new.name, rows)
+            last, done = page[-1], done + len(page)
+            self._progress("copying ids", done, max(total, done))
+
+    def _has_other_handler(self, kind: str, topic: str) -> bool:
+        """Return whether such a message is known not to move; the new consumer may yet need it."""
+        message = Message(type=kind, topic=topic, payload=b"")
+        is_own = self._new.consumer.handlers.find(message) is not None
+        return (is_own or self._plan.stays(message)) and self._plan.moving_type(message) is None
+
+    async def copy_versions(self, total: int) -> None:
+        """Copy the key versions."""
+        read = partial(self._old.tables.version_rows, self._old.name, limit=_IDS_PER_TRANSACTION)
+        last, done = None, 0
+        while total and (page := await read(after=last)):
+            await self._new.tables.add_version_rows(self._new.name, page)
+            last, done = page[-1], done + len(page)
+            self._progress("copying versions", done, max(total, done))
+
+    async def move_schedules(self, actor: str) -> None:
+        """Pass on the records and pauses of periodic tasks, so that their ticks continue."""
+        old, new = self._old, self._new
+        for name, record in (await scheduled_tasks(old.database, old.name)).items():
+            if local_type(old.name, name) not in self._plan.types:
+                continue
+            moved = replace(record, consumer=new.name, revision=1)
+            await cast("RunsTasks", new.database.store).advance_schedule(moved, (), ())
+            if (pause := await old.pause_of(periodic_route(old.name, name))) is not None:
+                route = periodic_route(new.name, name)
+                await new.pauses.pause(route, actor=pause.actor, reason=pause.reason)
+                await old.pauses.resume(pause.route, actor=actor, reason="moved")
+            await old.tables.delete_schedules(old.name, [name])
+
+    async def copy_gaps(self, actor: str) -> None:
+        """Record the old group's open gaps for the new one, which now lacks those messages."""
+        plan, old, new = self._plan, self._old, self._new
+        log = GapLog(old.database.store)
+        await log.update()
+        audit = new.database.abilities.require_audit_writer()
+        for gap in open_gaps(log.recorded, log.cleared):
+            if gap.group == old.consumer.group and (plan.retires or gap.topic in plan.topics):
+                moved = replace(gap, group=new.consumer.group)
+                await write_gap(audit, RECORDED, moved, actor=actor)
+
+
+def _lacks_handler(row: Entry) -> bool:
+    return row.state is State.WAITING and lacks_handler(row.error or "")

@@ -1,0 +1,113 @@
+"""The commands `move` and `retire`, and the warning of `topology`."""
+
+import json
+import sys
+
+import pytest
+
+PROGRAM = """
+from postroom import Postroom
+
+def application(name, database):
+    app = Postroom.from_url(f"sqlite:///{database}", broker="sqlite:///broker.db")
+
+    @app.consumer(name).on("order", into=dict)
+    def bill(order):
+        print("billed", order["number"])
+
+    return app
+
+old = application("billing", "shop.db")
+new = application("invoicing", "shop.db")
+extracted = application("invoicing", "invoicing.db")
+"""
+MOVE = ("--app", "versions:new", "move", "billing", "invoicing")
+
+
+@pytest.fixture
+def cli(empty_shop, monkeypatch):
+    """Billing has handled order 1, and order 2 waits in the broker."""
+    monkeypatch.setattr("postroom.operations.changes.drain._CHECK_INTERVAL", 0.02)
+    (empty_shop.path / "versions.py").write_text(PROGRAM)
+
+    def run(*arguments):
+        monkeypatch.delitem(sys.modules, "versions", raising=False)
+        return empty_shop.cli(*arguments)
+
+    assert run("--app", "versions:old", "init").code == 0
+    for number, command in ((1, "run"), (2, "relay")):
+        app = sys.modules["versions"].old
+        with app.begin() as session:
+            app.put(session, {"number": number}, type="order")
+        assert run("--app", "versions:old", command, "--until-empty").code == 0
+    return run
+
+
+def test_a_move_is_previewed_confirmed_and_audited(cli):
+    preview = cli(*MOVE, "--dry-run")
+    unconfirmed = cli(*MOVE)
+    moved = cli(*MOVE, "--yes", "--json")
+    handled = cli("--app", "versions:new", "run", "--until-empty")
+    records = cli("--app", "versions:new", "audit", "--json").json["records"]
+
+    assert preview.out.splitlines() == [
+        "would move order from billing to invoicing",
+        "  0 stored messages",
+        "  1 message of billing in the broker, of any type",
+        "  1 handled id and 0 key versions",
+        "billing has no handler left, and would be retired",
+    ]
+    assert (unconfirmed.code, "would move order" in unconfirmed.err) == (5, True)
+    assert moved.json == {
+        "action": "move",
+        "dry_run": False,
+        "types": ["order"],
+        "stored": {},
+        "queued": 1,
+        "ids": 1,
+        "versions": 0,
+        "retired": True,
+        "warnings": [],
+    }
+    assert "copying ids" in moved.err
+    assert handled.out == "billed 2\n"
+    (record,) = [record for record in records if record["action"] == "move"]
+    assert (json.loads(record["detail"])["from"], record["count"]) == ("billing", 1)
+
+
+def test_a_move_to_another_database_needs_its_url(cli):
+    assert cli("--app", "versions:extracted", "init").code == 0
+    move = ("--app", "versions:extracted", "move", "billing", "invoicing", "--yes")
+
+    refused = cli(*move)
+    moved = cli(*move, "--from-store", "sqlite:///shop.db")
+    handled = cli("--app", "versions:extracted", "run", "--until-empty")
+
+    assert (refused.code, "--from-store URL" in refused.err) == (4, True)
+    assert (moved.code, handled.out) == (0, "billed 2\n")
+
+
+def test_topology_names_the_missing_move(cli):
+    before = cli("--app", "versions:new", "topology", "--apply")
+    assert cli(*MOVE, "--yes").code == 0
+    after = cli("--app", "versions:new", "topology", "--apply")
+
+    assert (before.code, "postroom move billing invoicing" in before.err) == (0, True)
+    assert "postroom move" not in after.err
+
+
+def test_retire_needs_a_known_name_and_a_confirmation(cli):
+    retire = ("--app", "versions:new", "retire")
+
+    unknown = cli(*retire, "biling", "--yes")
+    unconfirmed = cli(*retire, "billing")
+    retired = cli(*retire, "billing", "--yes")
+
+    assert (unknown.code, "--force" in unknown.err, "billing" in unknown.err) == (4, True, True)
+    assert unconfirmed.code == 5
+    assert retired.out.splitlines() == [
+        "retired billing, and deleted",
+        "  0 stored messages",
+        "  1 message in its brokers",
+        "  1 handled id and 0 key versions",
+    ]
