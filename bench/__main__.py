@@ -11,7 +11,7 @@ from functools import partial
 from pathlib import Path
 from typing import NamedTuple
 
-from bench import advice, consume, embedded, end_to_end, memory, put, relay, report, tasks
+from bench import advice, consume, embedded, end_to_end, memory, move, put, relay, report, tasks
 from bench.growth import suite as growth
 from bench.report import Result
 from bench.service import RunFailed
@@ -39,6 +39,7 @@ SUITES = {
     "debezium": Suite(relay.measure_debezium, 3),
     "put": Suite(put.measure, 3),
     "embedded": Suite(embedded.measure, 3),
+    "move": Suite(move.measure, 1),
     "growth": Suite(growth.measure, 1),
 }
 _DEFAULT = ("consume", "end-to-end", "steady", "memory")
