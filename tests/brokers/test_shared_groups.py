@@ -33,6 +33,7 @@ SERVERS = {
 LAYOUTS = [
     "kafka partitions=2",
     "rabbitmq",
+    "rabbitmq management",
     "rabbitmq partitions=4",
     "redis",
     "redis partitions=4",
@@ -57,7 +58,8 @@ async def place(request):
         yield f"{server.url}?group_prefix={prefix}&{option}", f"{prefix}tickets"
     elif kind == "rabbitmq":
         with rabbitmq.sandbox(server.url) as vhost:
-            yield f"{vhost.url.partition('?')[0]}?{option}", "tickets"
+            without_api = f"{vhost.url.partition('?')[0]}?{option}"
+            yield vhost.url if option == "management" else without_api, "tickets"
     elif kind == "nats":
         names = nats.sandbox(server.url)
         yield f"{server.url}?stream={names.stream}&subjects={names.topic}&{option}", names.topic
@@ -118,7 +120,8 @@ def embedded(tmp_path):
 @pytest.mark.soak
 async def test_only_another_databases_workers_are_reported(place):
     (url, topic), sales, support = place, Service(*place), Service(*place)
-    counts_standbys = "partitions" in url or (url.startswith("redis") and "single" not in url)
+    is_plain_redis = url.startswith("redis") and "single" not in url
+    counts_standbys = "partitions" in url or "management" in url or is_plain_redis
 
     async def warnings_under_traffic():
         # Redis 7.0 lists only the consumers that have received something.

@@ -151,7 +151,8 @@ def test_status_tells_consumers_from_the_outbox(shop: Shop) -> None:
         "3 messages are stored for consumer billing, which is not running",
         (
             "consumer billing: messages wait, because no handler takes shop.refunded (deploy its "
-            'handler; if the type is unwanted, set errors={UnknownType: "ignore"}, or delete its '
+            "handler; if that has moved to another consumer, run `postroom move billing NEW`; "
+            'if the type is unwanted, set errors={UnknownType: "ignore"}, or delete its '
             "stored messages: postroom discard --from billing --type "
             "shop.refunded)"
         ),

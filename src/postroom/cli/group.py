@@ -29,6 +29,7 @@ _TASKS = {
     "Check": ("doctor", "reconcile", "rehearse", "lab"),
     "Handle failures": ("dead", "held", "retry", "discard", "cancel", "pause", "resume"),
     "Repeat finished messages": ("replay", "reprocess"),
+    "Change consumers": ("move", "retire"),
     "Delete data": ("prune", "erase"),
 }
 _FORMER_NAMES = {

@@ -45,6 +45,7 @@ VALUES = {
     "keys": [bytes(32)],
     **dict.fromkeys(("seqs", "numbers"), [1, 2]),  # noqa: RUF024
     **dict.fromkeys(("pairs", "lanes"), [(1, 2)]),  # noqa: RUF024
+    "rows": [(1, bytes(32), b"order-1")],
     "found": [(1, b"billing", bytes(32))],
     "version": -(2**63),
 }

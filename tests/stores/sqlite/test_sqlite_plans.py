@@ -297,6 +297,11 @@ def test_no_query_of_the_relay_is_left_out() -> None:
         *("dead-time", "dead-seqs", "dead-times", "dead-in-range", "dead-rows", "dead-columns"),
         *("due-places", "dead-places", "first-waiting", "first-parked", "first-scheduled"),
         *("types", "held-types", "unordered"),
+        # Moving and retiring a consumer, which is stopped meanwhile.
+        *("count-ids", "next-inbox-rows", "inbox-page", "next-versions", "version-page"),
+        *("inbox-times", "types-of-ids", "reroute", "given-settled_at", "copy-row", "delete-copy"),
+        *("add-inbox-rows", "add-version-rows", "delete-inbox-row", "delete-inbox-rows"),
+        *("delete-version", "delete-versions", "delete-starts", "delete-server", "delete-schedule"),
         *("held-behind", "blockers-of-entry", "blockers-of-route", "given-key", "chosen"),
     }
     fragments = {name for name in SQL if name.startswith(("where-", "index-", "catalog-"))}

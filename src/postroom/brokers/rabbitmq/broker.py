@@ -169,6 +169,7 @@ class RabbitmqBroker:
             publishing=self._publishing,
         )
         api = Management(str(management), self._options) if management else None
+        self._management = api
         self._bindings = Bindings(self._names, self._connect, api)
         self._inspector = Inspector(self._names, self._connect, api, self._bindings)
         self._has_published = False
@@ -490,6 +491,13 @@ class RabbitmqBroker:
             await self._restore_discard_route()
         await self._bindings.unmark(group, topics)
         return await self._admin.drop(group, topics)
+
+    async def _count_members(self, group: str) -> int:
+        """Return the group's subscribers, for `doctor`; AMQP counts only the active one."""
+        if self._management is None:
+            return 0
+        queue = await self._management.settings("queue", self._names.member_count(group))
+        return len(queue.get("consumer_details", ()))
 
     async def prepare_group(self, topics: Sequence[str], *, group: str) -> None:
         """Declare the group's queue and bindings, if the option `declare` is set.

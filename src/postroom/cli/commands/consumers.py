@@ -32,9 +32,9 @@ _NOT_RETIRED = "pass the --app that had it; if its database is gone, pass --forc
 
 @app.command(
     epilog=examples(
-        "postroom --app shop:app move billing invoicing --dry-run",
-        "postroom --app shop:app move billing invoicing --type shop.order-paid --yes",
-        "postroom --app invoicing:app move billing invoicing --from-store postgresql://db/shop",
+        "postroom move billing invoicing --dry-run",
+        "postroom move billing invoicing --type shop.order-paid --yes",
+        "postroom move billing invoicing --from-store postgresql://db/shop",
     )
 )
 def move(
@@ -84,8 +84,8 @@ def move(
 
 @app.command(
     epilog=examples(
-        "postroom --app shop:app retire reports --dry-run",
-        "postroom --app shop:app retire reports --yes --json",
+        "postroom retire reports --dry-run",
+        "postroom retire reports --yes --json",
     )
 )
 def retire(

@@ -31,13 +31,13 @@ from postroom.operations.groups import introduce, is_own_group, published_topic
 from postroom.operations.history import PruneCutoff, prune_cutoffs
 from postroom.operations.old_topics import unsent_to_old_topics
 from postroom.operations.passive import can_browse, ping
+from postroom.operations.shared_groups import shared_groups
 from postroom.operations.sources import Database, Sources
 from postroom.operations.status import advice, skips
 from postroom.operations.status.gaps import NOT_CHECKED
 from postroom.operations.status.health import unconsumed_queues
 from postroom.operations.status.problems import ProblemCode
 from postroom.operations.status.reader import StatusReader
-from postroom.operations.status.shared_groups import shared_groups
 from postroom.route import DEFAULT_BROKER
 from postroom.settings import PREFIX
 from postroom.store import Query

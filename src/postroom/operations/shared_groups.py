@@ -29,7 +29,7 @@ async def shared_groups(
         with suppress(BrokerError, StoreError):  # other checks report these
             subscribers = max(queue.consumers or 0 for queue in queues if queue.group == group)
             if probe and count_members and given is not None:
-                subscribers = await count_members(group)
+                subscribers = max(subscribers, await count_members(group))
             name = consumer_of_group(sources.postroom.name, group)
             workers = await _workers(sources, name) if subscribers else None
             if workers is not None and subscribers > len(workers):
