@@ -34,13 +34,15 @@ from tests.observe import prometheus
 from tests.support.releases import unpack_source
 from tests.support.servers import missing
 
-pytestmark = [pytest.mark.soak, pytest.mark.month, pytest.mark.timeout(1200)]
+pytestmark = [pytest.mark.soak, pytest.mark.month, pytest.mark.timeout(1500)]
 
 LAST_RELEASE = "0.6.0"
 CALM = 10
 PAYMENTS_OUTAGE = 180
 CONSEQUENCES = ("ConsumerPaused", "LatencyFastBurn", "LatencySlowBurn", *RESTART_ALERTS)
 """Further alerts that may fire while a server is down."""
+FREQUENT_DEPLOYS = ("WorkerRestarts", *RESTART_ALERTS)
+"""The month's deploys are so close together that three fit that alert's shortened window."""
 
 IDLE_CONNECTIONS = {
     "shop": (0, 5),
@@ -56,7 +58,7 @@ REPORTED_CUSTOMERS = ["customer-1", "customer-2"]
 SHOP_ADDITION = f"""
             if order.customer in {REPORTED_CUSTOMERS}:
                 body = dict(order_id=order_id, customer=order.customer, cents=order.net_cents)
-                postroom.put(session, body, type="shop.report-due", key=order.customer)
+                postroom.put(session, body, type="shop.report-due", key="report-" + order.customer)
 """
 BILLING_ADDITION = """
 from postroom import Source
@@ -70,6 +72,19 @@ def report(body, context):
     headers = {"Idempotency-Key": context.idempotency_key("report")}
     payments.post("/reports", json=body, headers=headers).raise_for_status()
 """
+COUNTING_HANDLER = """
+
+@{consumer}.on("shop.report-due", into=dict)
+def count_order(body, context):
+    from sqlalchemy import text
+
+    insert = "insert into counted (customer, order_id) values (:customer, :order_id)"
+    context.connection.execute(text(insert), body)
+"""
+COUNTING_IN_INVOICES = COUNTING_HANDLER.format(consumer="invoices")
+COUNTING_IN_STATISTICS = '\nstatistics = postroom.consumer("statistics")' + COUNTING_HANDLER.format(
+    consumer="statistics"
+)
 
 
 def add_reports(source):
@@ -77,11 +92,12 @@ def add_reports(source):
 
     The example's charges wait out an outage in the database. These messages wait in the broker,
     where an existing queue of RabbitMQ 4 deletes them after 20 deliveries.
+    They also get a handler in `invoices`, which the month moves and then removes.
     """
     put = "postroom.put(session, placed)\n"
     edit(source / "shop" / "api.py", put, put + SHOP_ADDITION)
     with (source / "billing" / "worker.py").open("a") as worker:
-        worker.write(BILLING_ADDITION)
+        worker.write(BILLING_ADDITION + COUNTING_IN_INVOICES)
 
 
 def edit(path, old, new):
@@ -135,6 +151,9 @@ def deployment(request, tmp_path):
 @pytest.fixture
 def month(deployment, tmp_path):
     deployment.run_jobs()
+    with deployment.connect("billing-db") as billing:
+        billing.execute("set role billing")
+        billing.execute("create table counted (number serial, customer text, order_id text)")
     (tmp_path / "alerts.yml").write_text(shortened(prometheus.ALERTS))
     intervals = dict.fromkeys(prometheus.EVERY_SECOND, f"{SCRAPE_INTERVAL}s")
     config = deployment.prometheus_config() | {"global": intervals, "rule_files": ["alerts.yml"]}
@@ -159,6 +178,10 @@ def test_an_ordinary_month(month, deployment, tmp_path):
     month.deploy(f"upgrade from {LAST_RELEASE}")
     month.calm(CALM)
     poison_message(month)
+    month.calm(CALM)
+    move_a_handler(month)
+    month.calm(CALM)
+    retire_a_consumer(month)
     month.calm(CALM)
     payments_outage(month)
     month.calm(CALM)
@@ -189,10 +212,63 @@ def poison_message(month):
         await_alerts()
         edit(deployment.source / "billing" / "worker.py", '"FR": 20}', '"FR": 20, "NL": 21}')
         month.replace_replicas("billing-worker")
-        replay = deployment.run(
-            "billing-worker", "postroom", "dead", "replay", "--from", "invoices", "--yes"
+        change_billing(deployment, "dead", "replay", "--from", "invoices")
+
+
+def move_a_handler(month):
+    """A handler of `invoices` gets its own consumer, by the steps of the guide."""
+    deployment = month.deployment
+    workers = deployment.of("billing-worker")
+    with month.incident("move a handler", [], also=FREQUENT_DEPLOYS):
+        deployment.stop(workers)
+        edit(
+            deployment.source / "billing" / "worker.py",
+            COUNTING_IN_INVOICES,
+            COUNTING_IN_STATISTICS,
         )
-        assert replay.returncode == 0, replay.stdout
+        change_billing(deployment, "move", "invoices", "statistics")
+        deployment.start(workers)
+        month.replace_replicas("billing-monitor", "console")
+        check_counted(month)
+
+
+def retire_a_consumer(month):
+    """A consumer loses its table, is removed with failing messages, and is then retired."""
+    deployment = month.deployment
+    also = ("HandlerFailing", *FREQUENT_DEPLOYS)
+    with month.incident("retire a consumer", ["billing:NoWorker"], also=also) as await_alerts:
+        check_counted(month)
+        with deployment.connect("billing-db") as billing:
+            billing.execute("drop table counted")
+            waiting = "select from postroom_outbox where route = 'inbox:statistics'"
+            month.until(lambda: billing.execute(waiting).rowcount, "a failed message is stored")
+        edit(deployment.source / "billing" / "worker.py", COUNTING_IN_STATISTICS, "")
+        month.replace_replicas("billing-worker", "billing-monitor", "console")
+        await_alerts()
+        change_billing(deployment, "retire", "statistics")
+
+
+def change_billing(deployment, *command):
+    result = deployment.run("billing-worker", "postroom", *command, "--yes")
+    assert result.returncode == 0, result.stdout
+
+
+def check_counted(month):
+    """The moved handler has counted each order so far once, in its customer's order."""
+    accepted = month.customers.accepted
+    due = {name: [order_id for order_id, _ in accepted[name]] for name in REPORTED_CUSTOMERS}
+
+    def counted():
+        select = "select order_id from counted where customer = %s order by number"
+        with month.deployment.connect("billing-db") as billing:
+            return {name: [row[0] for row in billing.execute(select, [name])] for name in due}
+
+    month.until(
+        lambda: all(due[name][-1] in ids for name, ids in counted().items()), "orders are counted"
+    )
+    for name, ids in counted().items():
+        assert ids[: len(due[name])] == due[name]
+        assert len(set(ids)) == len(ids)
 
 
 def payments_outage(month):
@@ -254,7 +330,7 @@ def check_commands(deployment):
 def check_sizes(month):
     """Compare the end with the calm after the longest outage, when the files were largest."""
     calm = [period.sizes for period in month.periods if period.name == "calm"]
-    after_outage, after_broker_restart, last = calm[3], calm[4], calm[-1]
+    after_outage, after_broker_restart, last = calm[5], calm[6], calm[-1]
 
     # A task's call has an inbox id, but its row in the outbox table is deleted when it is done.
     messages_per_second = ORDERS_PER_SECOND + len(REPORTED_CUSTOMERS)
