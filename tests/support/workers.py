@@ -39,11 +39,11 @@ async def record(store, *attempts, **fields):
     """Record a heartbeat that is valid for a minute; return its requests to cancel."""
     now = await store.now()
     defaults = {"name": "w", "consumer": "tasks", "state": "running", "concurrency": 8}
+    defaults["started_at"] = now
     worker = Worker(
         host="web-1",
         pid=412,
         version="0.5.0",
-        started_at=now,
         seen_at=now,
         valid_seconds=60,
         running=attempts,

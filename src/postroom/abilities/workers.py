@@ -60,6 +60,19 @@ class FinishedAttempt:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
+class PausingMessage:
+    """A message whose attempts pause its consumer, and are therefore never counted."""
+
+    message_id: str
+    handler: str
+    key: str | None
+    error: str
+    pauses: int
+    first_at: datetime
+    last_at: datetime
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
 class HandlerStats:
     """A worker's attempts at one task or message type. The counts start at `since`."""
 
@@ -173,6 +186,9 @@ class Worker:
     last_effect_at: datetime | None = None
     history: Sequence[TypeHistory] = ()
     """That of the ended workers that it has deleted."""
+    pausing: Sequence[PausingMessage] = ()
+    delays_starts: bool = True
+    """Whether due messages may wait for a rate limit or a broker's retry; True if unknown."""
 
     @property
     def effect_count(self) -> int:

@@ -115,7 +115,8 @@ class Heartbeat:
         running = self._running
         cancellations = self._cancellations
         attempts = running.long(), self._awaiting_turn()
-        activity = running.is_stopping, running.is_standing_by
+        pausing = running.pausing.current(running.attempts)
+        activity = running.is_stopping, running.is_standing_by, pausing
         return attempts, activity, cancellations.digest, cancellations.in_flight()
 
     async def send_last(self) -> None:
@@ -260,6 +261,8 @@ class Heartbeat:
         moment = moments(now)
         last_effect_at = self._skips.last_effect_at
         usage = self._window.usage()
+        pausing = self._running.pausing
+        pausing_ids = () if state == "stopped" else pausing.current(self._running.attempts)
         return Worker(
             name=self._name,
             consumer=options.name,
@@ -289,6 +292,8 @@ class Heartbeat:
             effects=self._skips.effects,
             last_effect_at=moment(last_effect_at) if math.isfinite(last_effect_at) else None,
             history=[history.shifted(self._clock_offset) for history in self._history],
+            pausing=[pausing.describe(message_id, moment) for message_id in pausing_ids],
+            delays_starts=options.rate_limit is not None or options.mode == "broker",
         )
 
     def _awaiting_turn(self) -> tuple[str, ...]:

@@ -137,6 +137,16 @@ groups:
           command: postroom status
           runbook: guides/runbook.md#postroomhandlerslow
 
+      - alert: PostroomConsumerStalled
+        expr: max by (outbox, consumer) (postroom_problems{code="consumer_stalled"})
+        for: 1m
+        labels:
+          severity: warning
+        annotations:
+          summary: "Consumer {{ $labels.consumer }} is stalled, although work waits"
+          command: postroom status
+          runbook: guides/runbook.md#postroomconsumerstalled
+
       - alert: PostroomConsumerPaused
         expr: max by (outbox, consumer) (max_over_time(postroom_problems{code="consumer_paused"}[1m]))
         for: 3m

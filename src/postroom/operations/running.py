@@ -1,12 +1,12 @@
 """What the workers are running, by their last heartbeats."""
 
-from collections.abc import Iterable
-from dataclasses import asdict, dataclass
+from collections.abc import Iterable, Sequence
+from dataclasses import asdict, dataclass, replace
 from datetime import datetime
 
 from postroom._internal.clock import span
 from postroom.abilities.optional import Abilities
-from postroom.abilities.workers import RunningAttempt, Worker
+from postroom.abilities.workers import PausingMessage, RunningAttempt, Worker, fingerprint
 from postroom.consumer.failure_hooks import hook_type_of
 from postroom.operations.sources import Database, Sources
 
@@ -14,6 +14,7 @@ AWAITS_TURN = (
     "a message that was running during repeated crashes runs alone, after the other such messages "
     "of its process have ended"
 )
+_REPEATED_PAUSES = 3
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -47,6 +48,30 @@ def running_messages(workers: Iterable[Worker]) -> list[RunningMessage]:
         for attempt in worker.running
     ]
     return sorted(attempts, key=lambda attempt: attempt.started_at)
+
+
+def pausing_messages(workers: Sequence[Worker]) -> list[PausingMessage]:
+    """Return the messages that keep pausing these workers of one consumer, oldest first."""
+    ended = {
+        attempt.fingerprint: attempt.finished_at
+        for worker in workers
+        for attempt in worker.finished
+        if attempt.outcome != "interrupted"
+    }
+    reports = [message for worker in workers if worker.is_alive for message in worker.pausing]
+    by_id: dict[str, PausingMessage] = {}
+    for message in sorted(reports, key=lambda message: message.last_at):
+        earlier = by_id.get(message.message_id, replace(message, pauses=0))
+        first_at = min(earlier.first_at, message.first_at)
+        pauses = earlier.pauses + message.pauses
+        by_id[message.message_id] = replace(message, pauses=pauses, first_at=first_at)
+    repeated = [
+        message
+        for message in by_id.values()
+        if message.pauses >= _REPEATED_PAUSES
+        if ended.get(fingerprint(message.message_id), message.last_at) <= message.last_at
+    ]
+    return sorted(repeated, key=lambda message: message.first_at)
 
 
 async def read_workers(sources: Sources) -> list[tuple[Database, Worker]]:

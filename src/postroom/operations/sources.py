@@ -11,6 +11,7 @@ from postroom.abilities.optional import Abilities
 from postroom.app import Postroom
 from postroom.broker import Introduced, Keeper, QueueStatus
 from postroom.checks import store as store_checks
+from postroom.checks.finding import CONSUMER_PATH
 from postroom.checks.published import Verifier
 from postroom.consumer import Consumer
 from postroom.desk import Desk
@@ -154,6 +155,11 @@ class Sources:
     def inbox(self, consumer: str | None) -> Database:
         """Return the database with this consumer's inbox; the configured one by default."""
         return self.homes.get(consumer or "") or self.discovered.get(consumer or "", self.main)
+
+    def consumer_option(self, consumer: str) -> tuple[str, ...]:
+        """Return the arguments that a suggested command needs to find this consumer's inbox."""
+        is_found = self.inbox(consumer) is self.main or consumer in self.discovered
+        return () if is_found else ("--consumer", CONSUMER_PATH)
 
     def desk(self, database: Database, actor: str) -> Desk:
         """Return a desk that records its changes of this database under `actor`."""

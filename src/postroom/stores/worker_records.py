@@ -13,6 +13,7 @@ from typing import Any, TypeVar, cast
 from postroom.abilities.workers import (
     FinishedAttempt,
     HandlerStats,
+    PausingMessage,
     RuleStats,
     RunningAttempt,
     SkipCount,
@@ -29,6 +30,7 @@ _LISTS: Mapping[str, type] = {
     "skipped": SkipCount,
     "rules": RuleStats,
     "history": TypeHistory,
+    "pausing": PausingMessage,
 }
 
 
@@ -63,7 +65,9 @@ def lost_with_key(workers: Iterable[Worker], key: str) -> list[str]:
     return [
         worker.name
         for worker in workers
-        if not worker.is_alive and any(attempt.key == key for attempt in worker.running)
+        if not worker.is_alive
+        if any(attempt.key == key for attempt in worker.running)
+        or any(message.key == key for message in worker.pausing)
     ]
 
 

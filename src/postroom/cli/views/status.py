@@ -12,7 +12,7 @@ from rich.text import Text
 from postroom.abilities.tasks import ScheduleRecord
 from postroom.abilities.workers import SkipCount
 from postroom.broker import QueueStatus
-from postroom.checks.finding import Program
+from postroom.checks.finding import POSTROOM, Program
 from postroom.cli.outboxes import about, outboxes_by_item
 from postroom.cli.output import age, build_table, format_time, printable, reworded
 from postroom.lane import LANES
@@ -22,6 +22,7 @@ from postroom.operations.notices import with_outbox_option
 from postroom.operations.running import running_for
 from postroom.operations.status import skips
 from postroom.operations.status.model import Overview
+from postroom.operations.status.problems import sentence_of
 from postroom.operations.status.totals import totals
 from postroom.route import DEFAULT_BROKER, type_title
 from postroom.store import Pause
@@ -83,7 +84,7 @@ def status_document(status: Status, outbox: str | None = None) -> dict[str, Any]
         "broker": _broker_document(status.brokers[0]),
         "brokers": {broker.name: _broker_document(broker) for broker in status.brokers[1:]},
         "problems": [finding.sentence(outbox) for finding in status.findings],
-        "warnings": _notices(status, "warning"),
+        "warnings": _notices(status, "warning", outbox),
         "notes": _notices(status, "note"),
     }
 
@@ -143,6 +144,7 @@ def attempt_lines(status: Status, outbox: str | None = None) -> list[Text]:
 def status_screen(status: Status, outbox: str | None, program: Program) -> RenderableType:
     """Render the status for the terminal; suggested commands name `outbox`."""
     routes = _outbox_table(status) if status.routes else Text("the outbox is empty")
+    problems = [finding.sentence(outbox, program) for finding in status.findings]
     return Group(
         *([] if outbox is None else [Text(f"outbox  {outbox}")]),
         Text(f"store   {status.store}, schema version {status.schema_version}"),
@@ -150,7 +152,7 @@ def status_screen(status: Status, outbox: str | None, program: Program) -> Rende
         Text(),
         *([routes, Text()] if status.needs_broker else []),
         *tables(status),
-        *_problem_lines(status, [finding.sentence(outbox, program) for finding in status.findings]),
+        *_problem_lines(status, [*problems, *_warnings(status, outbox, program)]),
     )
 
 
@@ -180,8 +182,7 @@ def tables(status: Status) -> list[RenderableType]:
 def _problem_lines(
     status: Status, problems: Sequence[str], outbox_notes: Sequence[str] = ()
 ) -> list[Text]:
-    """Render these problems, the warnings and notes of the status, and those on skips elsewhere."""
-    problems = [*problems, *(f"warning: {each}" for each in _notices(status, "warning"))]
+    """Render these problems and warnings, the status's notes, and those on skips elsewhere."""
     lines = [
         Text(printable(f"! {reworded(problem)}", kept=""), style="yellow") for problem in problems
     ]
@@ -198,8 +199,15 @@ def _skip_notes(status: Status) -> list[str]:
     return [notice.message for notice in status.warnings if notice.code == skips.CODE]
 
 
-def _notices(status: Status, level: str) -> list[str]:
-    return [one.message for one in status.warnings if one.level == level]
+def _notices(
+    status: Status, level: str, outbox: str | None = None, program: Program = POSTROOM
+) -> list[str]:
+    notices = (notice for notice in status.warnings if notice.level == level)
+    return [sentence_of(notice, outbox, program) for notice in notices]
+
+
+def _warnings(status: Status, outbox: str | None, program: Program) -> list[str]:
+    return [f"warning: {text}" for text in _notices(status, "warning", outbox, program)]
 
 
 def _seconds(since: datetime | None, now: datetime) -> float | None:
@@ -370,6 +378,12 @@ def overview_screen(overview: Overview, program: Program) -> RenderableType:
     readable: dict[str | None, Status] = {
         name: status for name, status in overview.outboxes.items() if isinstance(status, Status)
     }
+    problems += _warnings(overview.shared, None, program)
+    problems += [
+        f"warning: outbox {name}: {text}"
+        for name, status in readable.items()
+        for text in _notices(status, "warning", name, program)
+    ]
     notes = [f"outbox {name}: {note}" for name in readable for note in _skip_notes(readable[name])]
     return Group(
         *_broker_lines(overview.shared),

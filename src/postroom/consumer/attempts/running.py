@@ -8,6 +8,7 @@ from weakref import WeakSet
 
 from postroom.abilities.long_attempts import LONG, RunningHandler
 from postroom.connections.idle import IDLE_SECONDS, handler_pools
+from postroom.consumer.attempts.pausing import PausingMessages
 from postroom.consumer.attempts.request import Attempt
 from postroom.consumer.attempts.stats import AttemptStats, Totals
 from postroom.consumer.attempts.turns import process_turns
@@ -44,6 +45,7 @@ class RunningAttempts:
         self._options = options
         self.stats = stats
         """Counts those that have ended."""
+        self.pausing = PausingMessages()
         self.attempts: dict[Attempt, float] = {}
         """When each began, which includes its waits for a turn, a connection or a lock."""
         self.long_after = min(options.stalled_after, LONG)
@@ -75,6 +77,8 @@ class RunningAttempts:
         self._ended.add(attempt, self.attempts.pop(attempt), now)
         if attempt.scope is not None and not attempt.batch:
             self.stats.add_attempt(attempt)
+        if attempt.error is not None or self.pausing.by_id:
+            self.pausing.add(attempt, self.stats.succeeded)
 
     def totals(self) -> Totals:
         """Return the work so far."""

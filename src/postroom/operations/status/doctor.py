@@ -29,6 +29,7 @@ from postroom.errors import (
 from postroom.message import Entry
 from postroom.operations.groups import introduce, is_own_group, published_topic
 from postroom.operations.history import PruneCutoff, prune_cutoffs
+from postroom.operations.notices import Notice
 from postroom.operations.old_topics import unsent_to_old_topics
 from postroom.operations.passive import can_browse, ping
 from postroom.operations.shared_groups import shared_groups
@@ -36,7 +37,7 @@ from postroom.operations.sources import Database, Sources
 from postroom.operations.status import advice, skips
 from postroom.operations.status.gaps import NOT_CHECKED
 from postroom.operations.status.health import unconsumed_queues
-from postroom.operations.status.problems import ProblemCode
+from postroom.operations.status.problems import ProblemCode, StatusNotice
 from postroom.operations.status.reader import StatusReader
 from postroom.route import DEFAULT_BROKER
 from postroom.settings import PREFIX
@@ -112,6 +113,19 @@ def _skipped(brokers: Mapping[str, Broker], consumers: Sequence[Consumer]) -> It
             fix="`postroom doctor` runs them",
             severity="note",
         )
+
+
+def _as_finding(notice: Notice) -> Finding | None:
+    """Return a warning or note of the status, unless a check reports the same."""
+    if isinstance(notice, StatusNotice) and notice.finding:
+        return notice.finding
+    if notice.code == ProblemCode.POSSIBLE_GAP:
+        return Finding(about="status", problem=notice.message, severity="warning")
+    if notice.code == ProblemCode.SERVER_CHANGED:
+        return Finding(about="store", problem=notice.message, severity="warning")
+    if notice.code in (advice.CODE, skips.CODE, NOT_CHECKED):
+        return Finding(about="status", problem=notice.message, severity="note")
+    return None
 
 
 async def _missing_queues(broker: Broker, consumers: Sequence[Consumer]) -> AsyncIterator[Finding]:
@@ -266,13 +280,7 @@ class Checker:
             self._findings += older_relays(status.relays, routes, self._unsent_rows)
             self._health = [health for health in status.findings if health.severity == "problem"]
             self._findings += [health for health in status.findings if health.severity != "problem"]
-            for notice in status.warnings:
-                if notice.code == ProblemCode.POSSIBLE_GAP:
-                    self._add(Finding(about="status", problem=notice.message, severity="warning"))
-                elif notice.code == "server_changed":
-                    self._add(Finding(about="store", problem=notice.message, severity="warning"))
-                elif notice.code in (advice.CODE, skips.CODE, NOT_CHECKED):
-                    self._add(Finding(about="status", problem=notice.message, severity="note"))
+            self._findings += filter(None, map(_as_finding, status.warnings))
             for broker in status.brokers:
                 queues, probe = broker.queues or (), self._probe
                 async for finding in shared_groups(self._sources, broker.name, queues, probe=probe):

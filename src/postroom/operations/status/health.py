@@ -270,7 +270,7 @@ def _consumer_problems(
     now = status.at
     about, route = f"consumer {inbox.name}", inbox_route(inbox.name)
     is_local = sources.inbox(inbox.name) is sources.main
-    option = () if is_local or inbox.name in sources.discovered else ("--consumer", CONSUMER_PATH)
+    option = sources.consumer_option(inbox.name)
     yield from _pause_findings(inbox, inbox.name, *option)
     if dead := inbox.counts[State.DEAD]:
         command = "dead", "list", "--from", inbox.name, *option

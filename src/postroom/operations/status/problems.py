@@ -7,7 +7,7 @@ of the metrics; `tests/observe/test_alerts.py` checks all three.
 from dataclasses import asdict, dataclass
 from enum import StrEnum, auto
 
-from postroom.checks.finding import Finding
+from postroom.checks.finding import POSTROOM, Finding, Program
 from postroom.operations.notices import Notice
 
 
@@ -18,6 +18,7 @@ class ProblemCode(StrEnum):
     CONNECTOR_DOWN = auto()
     CONSUMER_BEHIND = auto()
     CONSUMER_PAUSED = auto()
+    CONSUMER_STALLED = auto()
     DATABASE_DOWN = auto()
     DATABASE_UNSAFE = auto()
     DEAD_LETTERS = auto()
@@ -56,6 +57,22 @@ class StatusNotice(Notice):
 
     code: ProblemCode
     consumer: str | None = None
+    finding: StatusFinding | None = None
+    """The message, with its quoted error and its command separate."""
+
+
+def as_notice(finding: StatusFinding) -> StatusNotice:
+    """Return the finding as a warning that leaves the status healthy."""
+    message = finding.sentence()
+    return StatusNotice(
+        code=finding.code, message=message, consumer=finding.consumer, finding=finding
+    )
+
+
+def sentence_of(notice: Notice, outbox: str | None = None, program: Program = POSTROOM) -> str:
+    """Return the message of a notice, with its command for this outbox."""
+    finding = notice.finding if isinstance(notice, StatusNotice) else None
+    return notice.message if finding is None else finding.sentence(outbox, program)
 
 
 def with_code(code: ProblemCode, finding: Finding) -> StatusFinding:

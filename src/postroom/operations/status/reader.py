@@ -45,7 +45,7 @@ from postroom.operations.members import (
 )
 from postroom.operations.notices import Notice, first_line
 from postroom.operations.passive import can_browse, ping
-from postroom.operations.running import running_messages
+from postroom.operations.running import pausing_messages, running_messages
 from postroom.operations.selection import (
     ignoring_pauses,
     known_consumers,
@@ -70,11 +70,12 @@ from postroom.operations.status.model import (
     RouteStatus,
     Status,
 )
-from postroom.operations.status.problems import ProblemCode, StatusFinding, with_code
+from postroom.operations.status.problems import ProblemCode, StatusFinding, as_notice, with_code
 from postroom.operations.status.queue_ages import QueueAges
 from postroom.operations.status.readings import SharedReading
 from postroom.operations.status.schedules import read_runs, read_schedules
 from postroom.operations.status.skips import skip_notices
+from postroom.operations.status.stalls import Stalls, with_causes
 from postroom.outboxes.discovery import reason_of
 from postroom.outboxes.member import Member, unnamed_member
 from postroom.settings import HealthOptions
@@ -137,6 +138,7 @@ class StatusReader:
         self._outboxes = outboxes_of(host)
         self._slots = Slots(_SLOT)
         self._ages = QueueAges(_DATABASE_TIMEOUT / 3 if self.monitoring else self.timeout)
+        self._stalls = Stalls()
         self._readings: dict[tuple[Postroom, str | None], SharedReading[Status | str]] = {}
         """By outbox, and by the owner of the database."""
         self._gap_logs: dict[Postroom, dict[str | None, GapLog]] = defaultdict(dict)
@@ -172,13 +174,13 @@ class StatusReader:
         """
         overview = await self._read_once()
         for share in () if self.monitoring else (0.1, 0.3, 0.6):
-            if self._ages.undecided:
+            if self._ages.undecided or self._stalls.undecided:
                 await asyncio.sleep(share * WATCH)
                 overview = await self._read_once()
         return overview
 
     async def _read_once(self) -> Overview:
-        self._ages.undecided = False
+        self._ages.undecided = self._stalls.undecided = False
         sources = self.sources()
         root, tenants = sources[None], {name: own for name, own in sources.items() if name}
         await self._forget(keep={own.postroom for own in sources.values()})
@@ -245,8 +247,12 @@ class StatusReader:
         all_logs = [log for logs in self._gap_logs.values() for log in logs.values()]
         status = replace(status, gaps=find_gaps(status, sources, own_logs, all_logs))
         own = (*gap_findings(status, sources), *health.find_problems(status, sources, self._limits))
-        findings = tuple(finding.with_path(self.paths) for finding in (*own, *shared))
+        stalls = [stall.with_path(self.paths) for stall in await self._stalls.find(status, sources)]
+        findings = tuple(
+            finding.with_path(self.paths) for finding in (*with_causes(own, stalls), *shared)
+        )
         warnings = (
+            *map(as_notice, stalls),
             *status.warnings,
             *health.worker_notices(status, sources.consumers),
             *gap_notices(status, sources),
@@ -626,6 +632,9 @@ async def _consumer_status(
         started = min(len(await store.find(query, limit=len(ids))), route.counts[State.READY])
         oldest_at = await oldest_waiting(store, route, workers, await store.now())
         route = replace(route, oldest_at=oldest_at)
+    if route.counts[State.HELD] or route.counts[State.READY]:
+        paused_keys = {message.key for message in pausing_messages(workers)} - {None}
+        route = replace(route, blocked_keys=max(route.blocked_keys, len(paused_keys)))
     processes = live_relays(stats.relays, route.name)
     heartbeats = [relay.seen_at for relay in stats.relays if route.name in relay.routes]
     reason, seconds = stall

@@ -15,7 +15,7 @@ from postroom.operations.sources import Sources
 from postroom.operations.timeline.evidence import Evidence, collect
 from postroom.operations.timeline.outcomes import ConsumerOutcome, broker_waits, outcomes_of
 from postroom.operations.timeline.steps import TimelineStep, steps_of
-from postroom.operations.timeline.waits import Wait, row_waits, running_waits
+from postroom.operations.timeline.waits import Wait, pausing_waits, row_waits, running_waits
 from postroom.store import consumer_of, inbox_route
 
 
@@ -83,7 +83,7 @@ async def _cancellations(evidence: Evidence, outcomes: Sequence[ConsumerOutcome]
 
 
 async def _waits(evidence: Evidence) -> list[Wait]:
-    waits = running_waits(evidence)
+    waits = [*pausing_waits(evidence), *running_waits(evidence)]
     running = {wait.route for wait in waits}
     for database, row in evidence.rows:
         if row.route in running:

@@ -17,7 +17,7 @@ from postroom.app import Postroom
 from postroom.consumer.failure_hooks import queued_hook_id
 from postroom.message import Entry, State
 from postroom.operations.notices import first_line, paused_by
-from postroom.operations.running import AWAITS_TURN, running_for, running_messages
+from postroom.operations.running import AWAITS_TURN, pausing_messages, running_for, running_messages
 from postroom.operations.search_scan import newest
 from postroom.operations.selection import ALL, live_relays
 from postroom.operations.sources import Database
@@ -83,6 +83,31 @@ def running_waits(evidence: Evidence) -> list[Wait]:
         route = inbox_route(attempt.consumer)
         waits.append(Wait(code="running", route=route, text=text, repairs=(_in(home, cancel),)))
     return waits
+
+
+def pausing_waits(evidence: Evidence) -> Iterator[Wait]:
+    """Yield a wait for each consumer that this message, or one of its key, keeps pausing."""
+    key = None if evidence.message is None else evidence.message.key
+    stored = {consumer_of(row.route) for _, row in evidence.rows if row.state is not State.SENT}
+    for name in sorted({worker.consumer for worker in evidence.workers} - evidence.handled.keys()):
+        for pausing in pausing_messages(evidence.workers_of(name)):
+            is_own = pausing.message_id == evidence.id
+            if not (is_own or (key is not None and pausing.key == key and name in stored)):
+                continue
+            subject = "it" if is_own else f"it waits behind {pausing.message_id}, which"
+            cancel = Repair(
+                action="cancel",
+                text="if only that message fails, make it a dead letter",
+                message_id=pausing.message_id,
+                consumer=name,
+            )
+            yield Wait(
+                code="paused" if is_own else "behind",
+                route=inbox_route(name),
+                text=f"{subject} has paused its consumer {pausing.pauses} times: {pausing.error}",
+                head_id=None if is_own else pausing.message_id,
+                repairs=(_in(evidence.home(name) or evidence.sources.main, cancel),),
+            )
 
 
 def is_extended(evidence: Evidence, row: Entry) -> bool:

@@ -920,3 +920,41 @@ from json_table(:rows, '$[*]' columns (
     is_gapless tinyint path '$[3]', moment bigint path '$[4]'
 )) as given
 on duplicate key update version = greatest(coalesce(version, given.number), given.number);
+
+-- name: sessions-and-transactions
+information_schema.processlist as process
+left join information_schema.innodb_trx as trx on trx.trx_mysql_thread_id = process.id;
+
+-- name: waits-for-lock
+(coalesce(trx.trx_state, '') = 'LOCK WAIT' or coalesce(process.state, '') like 'Waiting for%lock');
+
+-- name: transaction-age
+-- InnoDB reports times in the system's time zone.
+timestampdiff(second, trx.trx_started, convert_tz(utc_timestamp(), '+00:00', 'SYSTEM'));
+
+-- name: transaction-count
+-- Fails without PROCESS; the list of sessions would only leave out those of other users.
+select count(*) from information_schema.innodb_trx;
+
+-- name: longest-lock-wait
+select max(process.time) from {sessions-and-transactions}
+where process.db = database() and {waits-for-lock} and process.time between 2 and :seconds;
+
+-- name: transactions-older-than
+-- Both times are in whole seconds. A transaction with locks is likelier than one that only reads.
+select process.id, concat(process.user, '@', process.host), {transaction-age} as age
+from {sessions-and-transactions}
+where not {waits-for-lock} and {transaction-age} >= :seconds - 1
+    and coalesce(process.db, database()) = database()
+order by trx.trx_lock_structs + trx.trx_tables_locked > 0 desc, age desc limit 3;
+
+-- name: sessions-older-than
+select process.id, concat(process.user, '@', process.host), process.time
+from {sessions-and-transactions}
+where not {waits-for-lock} and process.time >= :seconds - 1 and process.db = database()
+order by process.command = 'Sleep', process.time limit 3;
+
+-- name: program-name
+select attr_value from performance_schema.session_connect_attrs
+where processlist_id = :session and attr_name in ('program_name', '_client_name')
+order by attr_name = 'program_name' desc limit 1;

@@ -4,14 +4,17 @@ import secrets
 import time
 from collections.abc import AsyncIterator, Awaitable, Callable, Collection, Sequence
 from contextlib import asynccontextmanager, suppress
+from datetime import timedelta
 from functools import partial
 from typing import Any, TypeVar, cast
 
+from postroom.abilities.lock_holders import LockHolders
 from postroom.connections.outages import mysql_number
 from postroom.diagnostics import Problem
 from postroom.errors import MessageTooLarge, SchemaMismatch
 from postroom.statement import Executor, Row, Scalar, Statement
 from postroom.stores.mysql.drift import PRIVILEGE_HINT, cluster_problems, find_drift
+from postroom.stores.mysql.lock_holders import find_lock_holders
 from postroom.stores.mysql.server import MysqlServer
 from postroom.stores.passwords import Password
 from postroom.stores.polling.server import Mode, Timeouts
@@ -238,6 +241,10 @@ class MysqlStore(PollingStore):
     async def server_problems(self) -> Sequence[Problem]:
         """Return a problem if the server is a node of a cluster."""
         return await self._pool.run(None, cluster_problems)
+
+    async def lock_holders(self, *, within: timedelta) -> LockHolders:
+        """Return who may block the waits that began in this time and have lasted a few seconds."""
+        return await self._pool.run(None, lambda tx: find_lock_holders(tx, within))
 
     async def _poll(self) -> Collection[Any]:
         """Report only committed rows: after an early wakeup, the commit would go unnoticed."""

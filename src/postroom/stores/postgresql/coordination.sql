@@ -263,3 +263,19 @@ select pg_backend_pid();
 
 -- name: notify
 select pg_notify(:channel, :payload);
+
+-- name: lock-holders
+-- The ends of the chains of waits: a migration may itself wait for an idle transaction.
+-- Another role's times are null without pg_read_all_stats.
+with recursive chain (pid) as (
+    select pid from pg_locks join pg_stat_activity using (pid)
+    where datname = current_database() and not granted and statement_timestamp() - waitstart
+        between interval '2 s' and interval '1 s' * cast(:seconds as integer)
+    union
+    select unnest(pg_blocking_pids(pid)) from chain
+)
+select pid, coalesce(cast(usename as text), ''), coalesce(application_name, ''),
+    cast(extract(epoch from statement_timestamp() - coalesce(xact_start, state_change)) as float8)
+from chain join pg_stat_activity using (pid)
+where cardinality(pg_blocking_pids(pid)) = 0
+order by 4 desc nulls last limit 3;

@@ -22,6 +22,7 @@ from postroom.abilities.external import (
     Unverified,
 )
 from postroom.abilities.finding_work import NewRow, PendingWork
+from postroom.abilities.lock_holders import LockHolder, LockHolders
 from postroom.connections.sqlstates import sqlstate
 from postroom.diagnostics import Problem
 from postroom.errors import StoreError, StoreUnavailable
@@ -242,6 +243,23 @@ class PostgresqlStore(ServerStore):
             return cluster
         unordered = await self._database.read(partial(order_problems, names=self._names))
         return [*unordered, *await super().server_problems()]
+
+    async def lock_holders(self, *, within: timedelta) -> LockHolders:
+        """Return who blocks the waits that began in this time and have lasted for a few seconds."""
+        seconds = min(int(within.total_seconds()), 2**31 - 1)
+        rows = await self._database.read(lambda tx: tx.rows("lock-holders", seconds=seconds))
+        holders = [
+            LockHolder(
+                session=pid,
+                user=user,
+                application=application,
+                seconds=age,
+                end_statement=f"select pg_terminate_backend({pid})",
+            )
+            for pid, user, application, age in rows
+        ]
+        is_hidden = any(holder.seconds is None for holder in holders)
+        return LockHolders(holders=holders, missing_grant="pg_read_all_stats" if is_hidden else "")
 
     # External routes
 

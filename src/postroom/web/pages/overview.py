@@ -17,6 +17,7 @@ from postroom.operations.groups import consumer_of_group, queue_size
 from postroom.operations.notices import broker_title
 from postroom.operations.status.history import History, sample_of
 from postroom.operations.status.model import Overview
+from postroom.operations.status.problems import StatusNotice
 from postroom.store import consumer_of
 from postroom.web.charts import Chart, chart, round_count, round_seconds, time_axis
 from postroom.web.context import Context
@@ -72,6 +73,7 @@ async def overview(context: Context) -> Response:
         "overview.html",
         health=status.health,
         reasons=list(_reasons(context, status)),
+        warnings=list(_warnings(context, status)),
         sample=sample_of(status),
         figures=_figures_of(status),
         charts=charts,
@@ -174,6 +176,7 @@ def _outbox_rows(status: Overview) -> Iterator[dict[str, object]]:
             yield {
                 "name": name,
                 "health": one.health,
+                "warnings": sum(notice.level == "warning" for notice in one.warnings),
                 "totals": _figures_of(one),
                 "relays": one.relays,
             }
@@ -191,12 +194,26 @@ def _reasons(context: Context, status: Status | Overview) -> Iterator[Reason]:
         yield from (_reason(context, finding, name) for finding in status.findings_of(name))
 
 
+def _warnings(
+    context: Context, status: Status | Overview, outbox: str | None = None
+) -> Iterator[Reason]:
+    if isinstance(status, Overview):
+        yield from _warnings(context, status.shared)
+        for name, part in status.outboxes.items():
+            yield from () if isinstance(part, str) else _warnings(context, part, name)
+        return
+    for notice in status.warnings:
+        if notice.level == "warning":
+            finding = notice.finding if isinstance(notice, StatusNotice) else None
+            yield _reason(context, finding or Finding(about="", problem=notice.message), outbox)
+
+
 def _reason(context: Context, finding: Finding, outbox: str | None = None) -> Reason:
     """Replace the command that a finding suggests with a link, if a page shows the same."""
     link, url = partial(context.url, route=finding.route, outbox=outbox or context.outbox), None
     if finding.route and finding.quoted:
         url = link("search", state="waiting")
-    elif finding.command[:1] == ("cancel",):
+    elif finding.command[:1] == ("cancel",) and not finding.quoted:
         if outbox or context.outbox or context.targets.names is None:
             url, finding = link("workers"), replace(finding, command=())
     elif finding.store is None and finding.command[:1] == ("resume",):

@@ -1,0 +1,241 @@
+"""Warn of a consumer that finishes nothing although work waits, and say what holds it up.
+
+These are warnings, because the limits in `HealthOptions` decide when a delay is a problem.
+"""
+
+import time
+from collections.abc import Iterator, Sequence
+from dataclasses import replace
+from datetime import datetime, timedelta
+
+from postroom._internal import shell
+from postroom._internal.clock import span
+from postroom._internal.tasks import timeout_after
+from postroom.abilities.lock_holders import FindsLockHolders, LockHolder, LockHolders
+from postroom.abilities.workers import Worker
+from postroom.broker import QueueStatus
+from postroom.errors import StoreError, printable
+from postroom.message import State
+from postroom.observe.stalls import WATCH
+from postroom.operations.groups import consumer_of_group
+from postroom.operations.notices import counted
+from postroom.operations.running import pausing_messages
+from postroom.operations.sources import Sources
+from postroom.operations.status.attempts import is_within_own_limit
+from postroom.operations.status.model import ConsumerStatus, Status
+from postroom.operations.status.problems import ProblemCode, StatusFinding
+
+STALLED_AFTER = timedelta(seconds=45)
+_TIMEOUT = 3.0
+"""Seconds for the database to tell who holds a lock."""
+_HEARTBEAT_DELAY = timedelta(seconds=5)
+_LOCK_WAITS = "Sessions of its database wait for a lock"
+
+
+class Stalls:
+    """Finds the stalled consumers in consecutive readings."""
+
+    def __init__(self) -> None:
+        self._idle: dict[tuple[str | None, str], tuple[float, int]] = {}
+        """By outbox and consumer: since when it starts nothing, and how many messages wait."""
+        self.undecided = False
+        """Set when only a later reading can tell whether a consumer starts its work."""
+
+    async def find(self, status: Status, sources: Sources) -> list[StatusFinding]:
+        """Return a warning for each stall; only a suspected one causes a query."""
+        findings: list[StatusFinding] = []
+        for inbox in status.consumers:
+            if inbox.operator_pause:
+                continue
+            pausing = list(_pausing_findings(inbox, status.at, sources))
+            findings += pausing
+            if not pausing and (finding := await self._stall(inbox, status, sources)):
+                findings.append(finding)
+        return findings
+
+    async def _stall(
+        self, inbox: ConsumerStatus, status: Status, sources: Sources
+    ) -> StatusFinding | None:
+        key = sources.postroom.name, inbox.name
+        earlier = self._idle.pop(key, None)
+        workers = [worker for worker in inbox.workers if worker.is_alive]
+        if not workers or inbox.paused:
+            return None
+        queues = _queues_of(inbox.name, status, sources.postroom.name)
+        waiting = _waiting(inbox, queues)
+        finished_at = _last_progress(inbox.workers, with_failures=True)
+        succeeded_at = _last_progress(inbox.workers, with_failures=False)
+        starts = [
+            attempt.started_at
+            for attempt in inbox.attempts
+            if not is_within_own_limit(attempt, status.at)
+        ]
+        starts += filter(None, [inbox.unlisted_since])
+        if starts:
+            since = max(finished_at, min(starts))
+        else:
+            ages = [inbox.oldest_at, *(queue.oldest_at for queue in queues)]
+            since = max(finished_at, min(filter(None, ages), default=finished_at))
+        is_overdue = status.at - since >= STALLED_AFTER
+        is_stalled = bool(waiting and is_overdue and starts)
+        if waiting and is_overdue and not (starts or inbox.attempts or _may_wait(workers)):
+            # The messages may have just arrived, or been freed.
+            seen_at = earlier[0] if earlier and waiting >= earlier[1] else time.monotonic()
+            self._idle[key] = seen_at, waiting
+            is_stalled = time.monotonic() - seen_at >= WATCH
+            self.undecided |= not is_stalled
+        # Timeouts free the slots without any progress, and a broker may not count what it has
+        # delivered in advance. Both are a stall only if a lock explains them.
+        is_failing = finished_at > succeeded_at and status.at - succeeded_at >= STALLED_AFTER
+        is_full = len(inbox.attempts) >= sum(worker.concurrency for worker in workers)
+        is_hidden = bool(queues and starts) and is_overdue and is_full
+        if is_failing and inbox.attempts and (waiting or inbox.counts[State.WAITING]):
+            since = since if is_stalled else succeeded_at
+        elif not (is_stalled or is_hidden):
+            return None
+        locks = await _lock_holders(inbox, sources, status.at - min([since, *starts]))
+        if not (is_stalled or locks.holders):
+            return None
+        return _stall_finding(inbox, status.at - since, waiting, locks, sources)
+
+
+def with_causes(
+    findings: Sequence[StatusFinding], stalls: Sequence[StatusFinding]
+) -> Iterator[StatusFinding]:
+    """Replace the advice to cancel a handler that waits for a lock, because that frees nothing."""
+    locked = {stall.consumer for stall in stalls if _LOCK_WAITS in stall.problem}
+    for finding in findings:
+        if finding.code is ProblemCode.HANDLER_SLOW and finding.consumer in locked:
+            fix = "it probably waits for a database lock; see the consumer's warning"
+            yield replace(finding, command=(), fix=fix)
+        else:
+            yield finding
+
+
+def _queues_of(name: str, status: Status, outbox: str | None) -> list[QueueStatus]:
+    return [
+        queue
+        for broker in status.brokers
+        for queue in broker.queues or ()
+        if queue.group and consumer_of_group(outbox, queue.group) == name
+    ]
+
+
+def _waiting(inbox: ConsumerStatus, queues: Sequence[QueueStatus]) -> int:
+    """Return how many messages are due, and neither run nor wait behind a failed one."""
+    due = inbox.counts[State.READY] + sum(queue.ready for queue in queues)
+    if inbox.attempts:
+        due += sum(queue.out for queue in queues)
+        if not (inbox.counts[State.WAITING] or inbox.counts[State.DEAD]):
+            due += inbox.counts[State.HELD]
+    # A running message is either stored or in the broker, where it may not be counted.
+    running = len(inbox.attempts) if any(queue.out for queue in queues) else inbox.started
+    return max(due - running, 0)
+
+
+def _last_progress(workers: Sequence[Worker], *, with_failures: bool) -> datetime:
+    """Return when a message was last finished or skipped, or else the live workers' start."""
+    times = [min(worker.started_at for worker in workers if worker.is_alive)]
+    for worker in workers:
+        times += [skipped.last_at for skipped in worker.skipped]
+        times += filter(None, (stats.last_success_at for stats in worker.handlers))
+        if with_failures:
+            times += [attempt.finished_at for attempt in worker.finished]
+    return max(times)
+
+
+def _may_wait(workers: Sequence[Worker]) -> bool:
+    """Return whether the workers may have a reason to start nothing."""
+    if any(worker.delays_starts or worker.awaiting_turn for worker in workers):
+        return True
+    return all(worker.is_standing_by or worker.state == "stopping" for worker in workers)
+
+
+async def _lock_holders(inbox: ConsumerStatus, sources: Sources, age: timedelta) -> LockHolders:
+    store = sources.inbox(inbox.name).store
+    if not isinstance(store, FindsLockHolders):
+        return LockHolders()
+    try:
+        async with timeout_after(_TIMEOUT):
+            return await store.lock_holders(within=age + _HEARTBEAT_DELAY)
+    except (StoreError, TimeoutError):
+        return LockHolders(has_failed=True)
+
+
+def _stall_finding(
+    inbox: ConsumerStatus, age: timedelta, waiting: int, locks: LockHolders, sources: Sources
+) -> StatusFinding:
+    problem = f"nothing has been handled for {span(age)}"
+    if waiting:
+        problem += f", and {counted(waiting, 'message')} {'wait' if waiting > 1 else 'waits'}"
+    command: tuple[str, ...] = ()
+    if locks.holders:
+        sessions = (" and " if locks.is_exact else " or ").join(map(_session, locks.holders))
+        held = "held" if locks.is_exact else "probably held"
+        problem += f". {_LOCK_WAITS} that is {held} by {sessions}"
+        fix = (
+            "wait for that session, or end it and roll its transaction back with "
+            f"`{locks.holders[0].end_statement}`"
+        )
+    elif inbox.attempts:
+        oldest = inbox.attempts[0]
+        problem += f". Its longest attempt is {oldest.handler} in {oldest.process}"
+        fix = (
+            "if the handler may take that long, give it a `timeout` or `time_limit`; if it hangs, "
+            "make its message a dead letter"
+        )
+        command = _cancel(inbox, oldest.message_id, sources)
+    else:
+        problem += ". No handler has started"
+        fix = "see its workers' logs, check that their pools have free connections, or restart them"
+    if locks.missing_grant:
+        hidden = "the session's age" if locks.holders else "whether it waits for a lock"
+        problem += f". This role may not see {hidden}: grant it {locks.missing_grant}"
+    elif locks.has_failed:
+        problem += ". The database did not tell whether it waits for a lock"
+    return _warning(inbox, problem, fix, command, sources)
+
+
+def _session(holder: LockHolder) -> str:
+    details = [f"application {holder.application or 'unknown'}", f"user {holder.user or 'unknown'}"]
+    if holder.seconds is not None:
+        details.append(f"for {span(timedelta(seconds=max(holder.seconds, 0)))}")
+    return printable(f"session {holder.session} ({', '.join(details)})")
+
+
+def _pausing_findings(
+    inbox: ConsumerStatus, now: datetime, sources: Sources
+) -> Iterator[StatusFinding]:
+    for message in pausing_messages(inbox.workers):
+        problem = (
+            f"message {printable(message.message_id)} has paused it {message.pauses} times in "
+            f"{span(now - message.first_at)}, because {message.handler} raises {message.error}"
+        )
+        fix = (
+            'if only this message fails, take its error out of errors={...: "pause"} so that it '
+            "is retried, or make it a dead letter"
+        )
+        command = _cancel(inbox, message.message_id, sources)
+        yield replace(_warning(inbox, problem, fix, command, sources), quoted=message.error)
+
+
+def _cancel(inbox: ConsumerStatus, message_id: str, sources: Sources) -> tuple[str, ...]:
+    separator = ["--"] if message_id.startswith("-") else []
+    option = sources.consumer_option(inbox.name)
+    return "cancel", "--from", inbox.name, *option, *separator, shell.quote(message_id)
+
+
+def _warning(
+    inbox: ConsumerStatus, problem: str, fix: str, command: tuple[str, ...], sources: Sources
+) -> StatusFinding:
+    home = sources.discovered.get(inbox.name)
+    return StatusFinding(
+        code=ProblemCode.CONSUMER_STALLED,
+        about=f"consumer {inbox.name} is stalled",
+        problem=problem,
+        fix=fix,
+        severity="warning",
+        command=command,
+        consumer=inbox.name,
+        store=None if home is None else home.url or "URL",
+    )

@@ -1,0 +1,3 @@
+"""The shop whose consumer stalls."""
+
+from tests.operations.moving.shop import shop  # noqa: F401 - a fixture

@@ -1,0 +1,397 @@
+"""A consumer that finishes nothing gets a warning with the cause, and no other consumer does."""
+
+import asyncio
+import threading
+from contextlib import asynccontextmanager, contextmanager
+from dataclasses import replace
+from datetime import timedelta
+from uuid import uuid4
+
+import pytest
+from rich.console import Console
+from sqlalchemy import create_engine, make_url, text
+
+from postroom import Message, Postroom, Settings
+from postroom.abilities.workers import HandlerStats
+from postroom.checks.finding import POSTROOM
+from postroom.cli.views.status import overview_screen
+from postroom.consumer.attempts import running
+from postroom.message import State
+from postroom.operations import Operations
+from postroom.operations.status import stalls
+from postroom.operations.status.model import Overview
+from postroom.operations.status.reader import StatusReader
+from postroom.retry import Backoff
+from postroom.store import Query
+from postroom.stores.memory import MemoryStore
+from postroom.testing.clock import ManualClock
+from tests.observe.monitored import monitored, problems
+from tests.operations.moving.shop import ACTOR, on
+from tests.support.waiting import until
+from tests.support.workers import ROUTE, attempt_at, finished, record, store_messages
+from tests.web.visitor import console_of, visiting
+
+MINUTE = timedelta(minutes=1)
+CARD = "4111-1111"
+_SENT = Query(states=[State.SENT])
+
+
+def warnings_of(status):
+    return [notice.message for notice in status.warnings if notice.code == "consumer_stalled"]
+
+
+async def stall_of(app, condition=bool):
+    async def read():
+        messages = warnings_of(await Operations(app).status())
+        return messages and condition(messages[0]) and messages[0]
+
+    return await until(read, within=20)
+
+
+async def has_ended(app):
+    return not warnings_of(await Operations(app).status())
+
+
+# The rule
+
+
+@pytest.fixture
+def clock():
+    return ManualClock()
+
+
+@pytest.fixture
+async def app(clock, monkeypatch):
+    monkeypatch.setattr(stalls, "WATCH", 0)
+    store = MemoryStore(clock=clock)
+    async with Postroom(Settings(broker="memory:"), store=store, observers=()) as app:
+        await store.lease("w", routes={ROUTE: True}, lease=1000 * MINUTE, renewal=MINUTE)
+        yield app
+
+
+async def status_after(app, clock, *, keys="abc", limit=None, is_running=True, **worker):
+    """Return the status a minute after the first of these keys' messages has started."""
+    messages = [Message(type="t", key=key, payload=b"") for key in keys]
+    await store_messages(app.store, messages)
+    started_at = await app.store.now()
+    attempt = attempt_at(started_at, messages[0], limit=limit)
+    clock.advance(MINUTE)
+    attempts = [attempt] if is_running else []
+    fields = {"concurrency": 1, "delays_starts": False, "started_at": started_at} | worker
+    await record(app.store, *attempts, **fields)
+    return await Operations(app).status()
+
+
+async def test_a_stall_is_a_warning_that_leaves_the_status_healthy(app, clock):
+    status = await status_after(app, clock)
+
+    (warning,) = warnings_of(status)
+    assert "nothing has been handled for 1m, and 2 messages wait" in warning
+    assert "export in pid 412 on web-1" in warning
+    assert (status.health, status.problems) == ("healthy", ())
+    report = await Operations(app).checks()
+    assert "consumer tasks is stalled" in [finding.about for finding in report.warnings]
+
+
+async def test_a_live_worker_that_starts_nothing_is_stalled(app, clock):
+    (warning,) = warnings_of(await status_after(app, clock, is_running=False))
+
+    assert "3 messages wait. No handler has started" in warning
+
+
+@pytest.mark.parametrize(
+    "case",
+    [
+        pytest.param({"limit": 300}, id="within its limit"),
+        pytest.param({"keys": "a"}, id="nothing waits"),
+        pytest.param({"is_running": False, "delays_starts": True}, id="rate limit"),
+        pytest.param({"is_running": False, "is_standing_by": True}, id="standby"),
+        pytest.param({"state": "stopped"}, id="no worker"),
+    ],
+)
+async def test_an_expected_wait_is_no_stall(app, clock, case):
+    assert warnings_of(await status_after(app, clock, **case)) == []
+
+
+async def test_a_paused_consumer_is_not_stalled(app, clock):
+    await app.store.pause(ROUTE, actor=ACTOR, reason="")
+
+    assert warnings_of(await status_after(app, clock)) == []
+
+
+@pytest.mark.parametrize("outcome", ["succeeded", "failed"])
+async def test_a_consumer_that_finishes_other_messages_is_not_stalled(app, clock, outcome):
+    at = await app.store.now() + 0.9 * MINUTE
+    other = attempt_at(at, Message(type="t", payload=b""))
+    success_at = at if outcome == "succeeded" else None
+    stats = HandlerStats(type="t", handler="export", since=at, last_success_at=success_at)
+
+    status = await status_after(
+        app, clock, handlers=[stats], finished=[finished(other, outcome, at)]
+    )
+
+    assert warnings_of(status) == []
+
+
+async def test_messages_that_have_just_been_freed_get_time_to_start(app, clock, monkeypatch):
+    await status_after(app, clock, is_running=False)
+    monkeypatch.setattr(stalls, "WATCH", 60)
+
+    assert warnings_of(await StatusReader(app, (), monitoring=True).read()) == []
+
+
+async def test_the_overview_of_many_outboxes_shows_each_ones_warnings(app, clock, capsys):
+    status = await status_after(app, clock)
+    overview = Overview(outboxes={"acme": status}, shared=replace(status, warnings=()))
+
+    Console(width=400).print(overview_screen(overview, POSTROOM))
+
+    screen = capsys.readouterr().out
+    assert "warning: outbox acme: consumer tasks is stalled" in screen
+    assert "postroom --outbox acme cancel --from tasks" in screen
+
+
+# A lock
+
+
+@pytest.fixture
+def quick(monkeypatch):
+    monkeypatch.setattr(running, "LONG", 0.1)
+    monkeypatch.setattr(stalls, "STALLED_AFTER", timedelta(seconds=1))
+
+
+@contextmanager
+def session_with(url, *statements, **options):
+    """Yield the id of a session that has run these statements, and has not committed."""
+    is_postgresql = url.startswith("postgresql")
+    name = {"application_name" if is_postgresql else "program_name": "alembic"}
+    engine = create_engine(url, connect_args=name, **options)
+    connection = engine.connect()
+    try:
+        function = "pg_backend_pid" if is_postgresql else "connection_id"
+        session = connection.scalar(text(f"select {function}()"))
+        for statement in statements:
+            connection.execute(text(statement))
+        yield session
+    finally:
+        connection.invalidate()
+        engine.dispose()
+
+
+def execute(url, *statements):
+    with session_with(url, *statements, isolation_level="AUTOCOMMIT"):
+        pass
+
+
+@asynccontextmanager
+async def invoicing(shop, **options):
+    """Run a consumer with two slots, whose handler updates the table `totals`."""
+    execute(shop.store_url, "create table totals (n int)", "insert into totals values (0)")
+    async with shop.deployed() as app:
+        consumer = app.consumer("billing", concurrency=2, lease=3, **options)
+
+        @consumer.on(f"{shop.prefix}paid", into=dict)
+        def invoice(body, context):
+            context.connection.execute(
+                text("update totals set n = n + 1 where :card > ''"), {"card": CARD}
+            )
+            shop.effects.append(body["number"])
+
+        async with shop.running(app):
+            yield app
+
+
+def table_lock(url):
+    return "lock table totals" + ("" if url.startswith("postgresql") else " write")
+
+
+@pytest.mark.soak_except("table-postgresql-rabbitmq")
+@on("postgresql-rabbitmq", "postgresql-kafka", "mysql-nats", "mariadb-redis")
+@pytest.mark.parametrize("lock", ["table", "row"])
+@pytest.mark.usefixtures("quick")
+async def test_the_warning_names_the_session_that_holds_the_lock(shop, lock):
+    url = shop.store_url
+    statement = table_lock(url) if lock == "table" else "update totals set n = 9"
+    async with invoicing(shop) as app:
+        with session_with(url, statement) as session:
+            await shop.send(app, "paid", rounds=12)
+
+            warning = await stall_of(app, lambda warning: "lock" in warning)
+
+            assert f"held by session {session} (application " in warning
+            assert ("application alembic" in warning) or not url.startswith("postgresql")
+            assert ", for " in warning
+            assert "cancel" not in warning
+            assert CARD not in warning
+            overdue = await Operations(app).status(max_age=timedelta(0))
+            assert any("waits for a database lock" in problem for problem in overdue.problems)
+            assert not any("cancel" in problem for problem in overdue.problems)
+            async with monitored(app) as endpoint:
+                assert problems(await endpoint.metrics()) == {"consumer_stalled,consumer=billing"}
+                assert (await endpoint.health())[:2] == (200, "healthy")
+            async with visiting(console_of(app)) as visitor:
+                page = await visitor.get("/")
+            assert ("section", {"class": "health card", "data-state": "degraded"}) in page.elements
+            assert "No problems found" not in page.text
+
+            await asyncio.to_thread(execute, url, warning.split("`")[1])
+
+            await shop.handled(12)
+            await until(lambda: has_ended(app))
+    assert sorted(shop.effects) == list(range(12))
+
+
+@pytest.mark.soak
+@on("postgresql-rabbitmq", "mysql-nats", "mariadb-redis")
+@pytest.mark.usefixtures("quick")
+async def test_the_idle_transaction_is_named_and_not_the_migration_behind_it(shop):
+    url = shop.store_url
+    async with invoicing(shop) as app:
+        with session_with(url, "select * from totals") as reader:
+            migration = threading.Thread(
+                target=execute, args=(url, "alter table totals add column note text")
+            )
+            migration.start()
+            await asyncio.sleep(0.5)
+            await shop.send(app, "paid", rounds=12)
+
+            warning = await stall_of(app, lambda warning: "lock" in warning)
+
+        await asyncio.to_thread(migration.join)
+        await shop.handled(12)
+    assert f"held by session {reader} (" in warning
+    assert warning.count("session ") == 1
+
+
+@pytest.mark.soak
+@on("mysql-nats", "mariadb-redis")
+@pytest.mark.usefixtures("quick")
+async def test_a_table_lock_without_a_transaction_is_among_the_candidates(shop):
+    async with invoicing(shop) as app:
+        lock = table_lock(shop.store_url)
+        with session_with(shop.store_url, lock, isolation_level="AUTOCOMMIT") as session:
+            await shop.send(app, "paid", rounds=12)
+
+            warning = await stall_of(app, lambda warning: "lock" in warning)
+
+        await shop.handled(12)
+    assert f"session {session} (" in warning
+
+
+@pytest.mark.soak
+@on("postgresql-rabbitmq")
+@pytest.mark.usefixtures("quick")
+async def test_the_lock_is_named_although_timeouts_end_each_attempt(shop):
+    async with invoicing(shop, timeout=4) as app:
+        with session_with(shop.store_url, table_lock(shop.store_url)) as session:
+            await shop.send(app, "paid", rounds=12)
+
+            await until(lambda: _is_stored(shop, app, 1))
+
+            warning = await stall_of(app, lambda warning: "lock" in warning)
+
+    assert f"held by session {session} " in warning
+
+
+@pytest.mark.soak
+@on("postgresql-rabbitmq", "mysql-nats", "mariadb-redis")
+@pytest.mark.usefixtures("quick")
+async def test_a_role_that_may_not_look_is_told_the_grant(shop):
+    url, role = make_url(shop.store_url), f"viewer_{uuid4().hex[:8]}"
+    is_postgresql = url.get_backend_name() == "postgresql"
+    create = f"create user {role} " + f"{'password' if is_postgresql else 'identified by'} '{role}'"
+    tables = "all tables in schema public" if is_postgresql else f"{url.database}.*"
+    viewer_url = url.set(username=role, password=role).render_as_string(hide_password=False)
+    async with invoicing(shop) as app:
+        execute(shop.store_url, create, f"grant select on {tables} to {role}")
+        try:
+            async with Postroom.from_url(viewer_url, broker=shop.broker_url) as viewer:
+                with session_with(shop.store_url, table_lock(shop.store_url)):
+                    await shop.send(app, "paid", rounds=12)
+
+                    warning = await stall_of(viewer, lambda warning: "may not see" in warning)
+
+            await shop.handled(12)
+        finally:
+            execute(shop.store_url, f"revoke all on {tables} from {role}", f"drop user {role}")
+    assert f"grant it {'pg_read_all_stats' if is_postgresql else 'PROCESS'}" in warning
+
+
+@on("postgresql-rabbitmq")
+@pytest.mark.usefixtures("quick")
+async def test_the_database_is_not_asked_without_a_stall(shop, monkeypatch):
+    async with invoicing(shop) as app:
+        monkeypatch.setattr(type(app.store), "lock_holders", None)
+        await shop.send(app, "paid", rounds=3)
+        await shop.handled(3)
+
+        assert warnings_of(await Operations(app).status()) == []
+
+
+# One message that pauses the consumer
+
+PAUSES = {
+    "errors": {TimeoutError: "pause"},
+    "probe": Backoff(initial=timedelta(milliseconds=20), maximum=timedelta(milliseconds=50)),
+    "lease": 3,
+}
+
+
+@pytest.mark.soak_except("store-first-sqlite")
+@on("sqlite-embedded", "postgresql-rabbitmq")
+@pytest.mark.parametrize("mode", ["store-first", "default"])
+async def test_a_message_that_keeps_pausing_its_consumer_is_named(shop, mode):
+    options = PAUSES | ({} if mode == "default" else {"mode": mode})
+    async with shop.deployed(options={"billing": options}, billing="paid") as app:
+        operations = Operations(app)
+        async with shop.running(app):
+            shop.put(app, "paid", "slow", error=TimeoutError("customer 7"))
+            shop.put(app, "paid", "slow")
+            await shop.publish(app)
+            first, second = [row.message.id for row in await app.store.find(_SENT, limit=2)]
+
+            warning = await stall_of(app)
+
+            assert f"message {first} has paused it" in warning
+            assert "on_paid raises TimeoutError: customer 7" in warning
+            assert f"postroom cancel --from billing {first}" in warning
+            timeline = await operations.timeline(first)
+            assert "TimeoutError: customer 7" in timeline.waits[0].text
+            if mode == "store-first":
+                await until(lambda: _is_stored(shop, app, 2))
+                assert (await operations.status()).blocked_keys == 1
+                assert (await operations.timeline(second)).waits[0].head_id == first
+                await shop.send(app, "paid")
+                await shop.handled(1)
+                assert warnings_of(await operations.status())
+            console = console_of(app, redact_error=lambda *_: "hidden")
+            async with visiting(console) as visitor:
+                pages = [await visitor.get("/"), await visitor.get("/message", id=first)]
+            assert "has paused it" in pages[0].text
+            assert "has paused its consumer" in pages[1].text
+            assert not any("customer 7" in page.text for page in pages)
+
+            await operations.cancel(first, consumer="billing", actor=ACTOR)
+
+            await until(lambda: any(effect[1] == "slow" for effect in shop.effects))
+            await until(lambda: has_ended(app))
+
+
+async def test_an_outage_in_which_every_message_pauses_names_none(shop):
+    options = {"billing": PAUSES | {"mode": "store-first"}}
+    async with shop.deployed(options=options, billing="paid") as app:
+        for key in "abc":
+            shop.put(app, "paid", key, error=TimeoutError("no route"))
+        await shop.publish(app)
+        async with shop.running(app):
+            await until(lambda: _is_paused(app))
+
+            assert warnings_of(await Operations(app).status()) == []
+
+
+async def _is_paused(app):
+    return any(inbox.paused for inbox in (await Operations(app).status()).consumers)
+
+
+async def _is_stored(shop, app, count):
+    return len(await shop.stored(app, "billing")) >= count
