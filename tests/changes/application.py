@@ -17,7 +17,7 @@ EFFECTS = """
 """
 _INSERT = text("insert into effects values (:consumer, :kind, :entity, :number)")
 _RETRY = RetryPolicy(max_attempts=1000, backoff=Backoff(initial="1s", maximum="1s"))
-_SLOW_SECONDS = 0.5
+_SLOW_SECONDS = 1
 
 
 class Poison(Exception):

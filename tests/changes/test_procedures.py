@@ -246,6 +246,7 @@ def test_change_a_topic(follow, system, shop):
             old = [each for each in queues if each["topic"] != last.routes[0]["topic"]]
             return not any(each["ready"] for each in old)
 
+        system.deploy("workers")  # a new worker would read an old backlog beside the new topic
         system.until(are_empty)
 
     follow({"caught up with the old topic": wait_for_old_topics})
