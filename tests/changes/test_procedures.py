@@ -112,6 +112,24 @@ def test_move_a_handler(follow, system, shop, topics):
     system.run("postroom reconcile")
 
 
+@procedure("Rolling back")
+def test_roll_back_after_the_old_code_has_started(follow, system, shop):
+    new = replace(shop, consumers={"orders": ["placed"], "billing": ["paid"]})
+    system.begin(*releases(shop, new, shop))
+    guide.follow("Move a handler", system)
+    system.await_traffic()
+    system.next_release()
+    system.stop("workers")
+    system.start("workers")
+    assert system.status("workers")["consumers"]["orders"]["operator_pause"]
+
+    follow()
+    system.finish(resend=True)
+
+    system.check("orders", "billing", order="kind")
+    system.check_health()
+
+
 @procedure("On a local route, or a task")
 @only_on("rabbitmq")  # it is not used
 @pytest.mark.parametrize("paid", ["route", "task"])

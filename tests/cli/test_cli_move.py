@@ -8,17 +8,19 @@ import pytest
 PROGRAM = """
 from postroom import Postroom
 
-def application(name, database):
+def application(name, database, function="bill"):
     app = Postroom.from_url(f"sqlite:///{database}", broker="sqlite:///broker.db")
 
-    @app.consumer(name).on("order", into=dict)
     def bill(order):
         print("billed", order["number"])
 
+    bill.__name__ = bill.__qualname__ = function
+    app.consumer(name).on("order", into=dict)(bill)
     return app
 
 old = application("billing", "shop.db")
 new = application("invoicing", "shop.db")
+rewritten = application("invoicing", "shop.db", "invoice")
 extracted = application("invoicing", "invoicing.db")
 """
 MOVE = ("--app", "versions:new", "move", "billing", "invoicing")
@@ -111,3 +113,12 @@ def test_retire_needs_a_known_name_and_a_confirmation(cli):
         "  1 message in its brokers",
         "  1 handled id and 0 key versions",
     ]
+
+
+@pytest.mark.parametrize(
+    "command", [("doctor",), ("retire", "billing", "--dry-run"), ("run", "--until-empty")]
+)
+def test_a_rename_is_recognized_although_the_function_has_a_new_name_too(cli, command):
+    result = cli("--app", "versions:rewritten", *command)
+
+    assert "move billing invoicing" in " ".join((result.out + result.err).split())

@@ -16,7 +16,7 @@ from postroom.checks.broker import needs_broker, uses_default_broker
 from postroom.checks.consumer import FirstEffect, at_start, grace_exceeded, mismatch_after_commit
 from postroom.checks.finding import Finding
 from postroom.checks.store import server_findings
-from postroom.checks.takeovers import takeover_warnings
+from postroom.checks.takeovers import moved_handlers, takeover_warnings
 from postroom.consumer import Consumer
 from postroom.errors import StoreError, StoreUnavailable
 from postroom.events import Event, Observer, Paused, Published
@@ -27,7 +27,7 @@ from postroom.process.signals import stopped_by_signals
 from postroom.process.watchdog import watching_loop
 from postroom.relay import Relay
 from postroom.relay.names import unique_name
-from postroom.store import Store
+from postroom.store import Pausable, Store, inbox_route
 
 Run = Callable[[asyncio.Event], Coroutine[None, None, None]]
 """Works until the event is set."""
@@ -51,6 +51,8 @@ class Runner:
     def __init__(self, resources: Resources) -> None:
         self.undeclared_consumers: Sequence[Consumer] = ()
         """Those that run in this process although the application does not list them."""
+        self.application: Sequence[Consumer] = ()
+        """All consumers of the user's application, if a command runs in a copy without them."""
         self.drains = True
         """Whether a stopping relay first sends what this process has put."""
         self._resources = resources
@@ -154,6 +156,8 @@ class Runner:
         application: Sequence[Consumer] = (),
     ) -> None:
         """Run a configured consumer until `stop` is set; `application` has all consumers."""
+        await unless_stopped(self._pause_if_moved(consumer), stop)
+        application = self.application or application
         await unless_stopped(self._warn_of_takeovers(consumer, application), stop)
         accepted_losses.set(self._resources.settings.health.accept_losses)
         first_commit = FirstEffect(consumer)
@@ -171,6 +175,18 @@ class Runner:
             await self._consume(consumer, broker, stop)
             for watcher in watchers:
                 cancel_until_done(watcher)
+
+    async def _pause_if_moved(self, consumer: Consumer) -> None:
+        """Old code after a move would repeat the effects of the consumer that has taken over."""
+        store = consumer.store
+        if not (isinstance(store, Store) and isinstance(store, Pausable)):
+            return
+        with suppress(Exception):  # the consumer reports an outage itself
+            async with timeout_after(_TAKEOVER_CHECK_SECONDS):
+                if finding := await moved_handlers(store, consumer):
+                    self._resources.warn(finding)
+                    reason = f"{finding.problem}; {finding.fix}"
+                    await store.pause(inbox_route(consumer.name), actor="postroom", reason=reason)
 
     async def _warn_of_takeovers(self, consumer: Consumer, application: Sequence[Consumer]) -> None:
         """Not in the background like the other checks, because it must precede the first effect."""

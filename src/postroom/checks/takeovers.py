@@ -19,14 +19,18 @@ from postroom.checks.finding import Finding
 from postroom.consumer import Consumer
 from postroom.errors import StoreError
 from postroom.route import retyped, task_name, type_title
-from postroom.store import Store
+from postroom.store import AuditRecord, Store
 
 MOVE = "move"
 """The action of the audit record of a finished move."""
 GUIDE = "docs/guides/changing.md"
+UNFINISHED = "a move has not finished"
+MOVED_AWAY = "it has started with a handler that was moved"
+"""These two begin the reasons of pauses."""
 _ROLLOUT = timedelta(minutes=5)
 """How long the old and the new workers of one deployment may run together."""
 _NEW_FOR = timedelta(days=7)
+_RECENT_RECORDS = 500
 
 
 class PastMove(NamedTuple):
@@ -38,6 +42,8 @@ class PastMove(NamedTuple):
     type: str
     """As the old consumer names it."""
     retires: bool
+    handler: str | None
+    """The name of the old consumer's function, if that was known."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -79,6 +85,16 @@ def covers(handled: Collection[str], message_type: str) -> bool:
     return message_type in handled or any(matches_pattern(name, message_type) for name in patterns)
 
 
+def history_of(histories: Mapping[str, TypeHistory], name: str) -> TypeHistory | None:
+    """Return the history of this type or pattern, or else that of one which overlaps it."""
+    overlapping = (
+        history
+        for other, history in histories.items()
+        if not history.is_given_up and (covers([other], name) or covers([name], other))
+    )
+    return histories.get(name) or next(overlapping, None)
+
+
 def was_shared(old: TypeHistory, new: TypeHistory | None) -> bool:
     """Return whether both consumers had the type for longer than a deployment takes."""
     if new is None or new.is_given_up:
@@ -114,11 +130,13 @@ def takeovers(
         taken, certain, starts = [], [], []
         for history in histories.get(old, {}).values():
             name = retyped(history.type, old, new)
-            own = histories.get(new, {}).get(name)
+            own = history_of(histories.get(new, {}), name)
             if not covers(current[new], name) or was_shared(history, own):
                 continue
             is_same = current[new].get(name) == history.handler
-            is_given_up = not covers(current[old], history.type)
+            # An empty handler may have taken the function's place.
+            is_replaced = is_same and current[old].get(history.type) != history.handler
+            is_given_up = is_replaced or not covers(current[old], history.type)
             signs_of_rename = old not in alive, is_same, new in in_application
             may_be_renamed = old not in declared and new in declared and sum(signs_of_rename) > 1
             if not (is_given_up or may_be_renamed):
@@ -133,14 +151,42 @@ def takeovers(
 
 async def past_moves(store: Store) -> list[PastMove]:
     """Return the finished moves in the database's audit log, oldest first."""
+    return _moves_in([record async for record in AuditReader(store).new_records()])
+
+
+def _moves_in(records: Iterable[AuditRecord]) -> list[PastMove]:
     moves: set[PastMove] = set()
-    async for record in AuditReader(store).new_records():
-        if record.action == MOVE:
-            with suppress(ValueError, TypeError, KeyError):  # another program's record
-                detail = json.loads(record.detail)
-                old, new, retires = detail["from"], detail["to"], detail["retires"]
-                moves |= {PastMove(record.at, old, new, name, retires) for name in detail["types"]}
-    return sorted(moves)
+    for record in (record for record in records if record.action == MOVE):
+        with suppress(ValueError, TypeError, KeyError):  # another program's record
+            detail = json.loads(record.detail)
+            # A consumer can keep its name in another database, and has then given up nothing.
+            is_arrival = detail["from"] == detail["to"] and not detail["is_source"]
+            old, new = "" if is_arrival else detail["from"], detail["to"]
+            moves |= {
+                PastMove(record.at, old, new, name, detail["retires"], detail["handlers"][name])
+                for name in detail["types"]
+            }
+    return sorted(moves, key=lambda move: (move.at, move.type))
+
+
+async def moved_handlers(store: Store, consumer: Consumer) -> Finding | None:
+    """Report that a starting worker has the code from before a recent move. Raises StoreError."""
+    if not (moves := _moves_in(await store.audit(limit=_RECENT_RECORDS))):
+        return None
+    workers = await Abilities(store).workers()
+    histories = histories_by_consumer(workers).get(consumer.name, {})
+    handlers, now = consumer.handlers.names(), await store.now()
+    for name, move in moved_away(moves, consumer.name, histories).items():
+        if name in handlers and move.handler in (None, handlers[name]) and now - move.at < _NEW_FOR:
+            return Finding(
+                about=f"consumer {consumer.name}",
+                problem=f"{MOVED_AWAY} to {move.new}, so its effects would repeat",
+                fix="deploy the new code and resume it, or follow the steps for a rollback in "
+                + GUIDE,
+                severity="warning",
+                consumer=consumer.name,
+            )
+    return None
 
 
 def moved_away(

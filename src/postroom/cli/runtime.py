@@ -42,6 +42,7 @@ from postroom.cli.confirmation import confirm
 from postroom.cli.exit_codes import CommandFailed, InvalidUsage, exit_code_for
 from postroom.cli.loader import add_working_directory, load_consumer
 from postroom.cli.output import eprint
+from postroom.consumer import Consumer
 from postroom.drivers import MEMORY, file_of, scheme_of
 from postroom.errors import SchemaMismatch, SettingsError
 from postroom.events import Event, Handled, Handling, Observer
@@ -171,6 +172,14 @@ def chosen_consumers(context: typer.Context, paths: Iterable[str] | None) -> Seq
     return [consumer for _, consumer in consumers_by_argument(context, paths)]
 
 
+def _application_consumers(context: typer.Context) -> list[Consumer]:
+    """Return all consumers of the application; none if that would import a module."""
+    options = global_options(context)
+    if options.app is None and any(isinstance(given, str) for given in options.consumers):
+        return []
+    return [sample_of(consumer) for consumer in chosen_consumers(context, None)]
+
+
 def import_paths(context: typer.Context) -> dict[str, str]:
     """Return the arguments that name the command's consumers, by the names of those."""
     pairs = consumers_by_argument(context, _consumer_arguments(context))
@@ -225,6 +234,7 @@ async def opened(
                 settings, store=store, brokers=brokers, observers=observers, patient=patient
             )
         runner_of(application).undeclared_consumers = [*map(sample_of, consumers)]
+        runner_of(application).application = _application_consumers(context)
         async with _monitoring(context, application, health, consumers), AsyncExitStack() as stack:
             yield await _starting(stack.enter_async_context(application), service=service)
     except SchemaMismatch as error:

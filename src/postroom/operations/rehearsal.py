@@ -122,8 +122,7 @@ class Rehearser:
             with sources.tolerating(consumer.broker or ""):
                 await self._read_broker(consumer, sample, confirm)
         stores = [database.store for database in sources.databases if not database.down]
-        application = sources.postroom.consumers
-        for finding in await takeover_warnings(stores, sources.consumers, application):
+        for finding in await takeover_warnings(stores, sources.consumers, sources.application):
             sources.warn("not_moved", finding.sentence())
         self._report_skipped()
         self._report_ignoring_all()

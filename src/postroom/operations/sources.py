@@ -9,6 +9,7 @@ from postroom._internal.arguments import check_arguments
 from postroom._internal.redact import redacted
 from postroom.abilities.optional import Abilities
 from postroom.app import Postroom
+from postroom.app.wiring import runner_of
 from postroom.broker import Introduced, Keeper, QueueStatus
 from postroom.checks import store as store_checks
 from postroom.checks.finding import CONSUMER_PATH
@@ -155,6 +156,11 @@ class Sources:
     def inbox(self, consumer: str | None) -> Database:
         """Return the database with this consumer's inbox; the configured one by default."""
         return self.homes.get(consumer or "") or self.discovered.get(consumer or "", self.main)
+
+    @property
+    def application(self) -> Sequence[Consumer]:
+        """All consumers of the user's application, also those that were not selected."""
+        return runner_of(self.postroom).application or self.postroom.consumers
 
     def consumer_option(self, consumer: str) -> tuple[str, ...]:
         """Return the arguments that a suggested command needs to find this consumer's inbox."""

@@ -25,7 +25,8 @@ app = typer.Typer()
 
 _NOT_MOVED = (
     "check the names, and run this with the new code's --app; --consumer MODULE:CONSUMER adds a "
-    "consumer, --from-store URL names the old one's database, and --type its types"
+    "consumer, --from-store URL names the old one's database, and --type its types; with "
+    "several outboxes, pass the --outbox of the new consumer"
 )
 _NOT_RETIRED = "pass the --app that had it; if its database is gone, pass --force"
 

@@ -13,7 +13,7 @@ import json
 from collections import Counter
 from dataclasses import dataclass, replace
 
-from postroom.checks.takeovers import MOVE
+from postroom.checks.takeovers import MOVE, MOVED_AWAY, UNFINISHED
 from postroom.message import State
 from postroom.operations.changes.consumer_change import (
     ConsumerChangeResult,
@@ -63,7 +63,7 @@ class Move:
             stored=dict(stored),
             queued=sum(queue_size(queue) + queue.dead for queue in queues),
             ids=ids,
-            versions=versions if new.consumer.versions else 0,
+            versions=versions if plan.copies_versions else 0,
             retired=plan.retires and not left,
             warnings=plan.sources.notices,
         )
@@ -76,7 +76,9 @@ class Move:
         await self._pause(actor)
         if plan.uses_broker:
             await backlog.bind_new()
+        if not (plan.is_repeat or plan.keeps_name):
             await backlog.store_dead_letters()
+        if plan.uses_broker:
             await backlog.store_old(is_last=False)
         await records.move_rows()
         if not plan.is_repeat:
@@ -99,7 +101,11 @@ class Move:
     async def _pause(self, actor: str) -> None:
         plan, old, new = self.plan, self.plan.old, self.plan.new
         earlier = await old.pause_of(inbox_route(old.name))
-        if earlier is not None and earlier.reason != plan.pause_reason and not plan.is_repeat:
+        if (
+            earlier
+            and not earlier.reason.startswith((UNFINISHED, MOVED_AWAY))
+            and not plan.is_repeat
+        ):
             await new.pauses.pause(
                 inbox_route(new.name), actor=earlier.actor, reason=earlier.reason
             )
@@ -113,9 +119,18 @@ class Move:
     async def _record(self, actor: str, count: int) -> None:
         """Write the audit record; the one in the old database marks the move as finished."""
         plan, old, new = self.plan, self.plan.old, self.plan.new
-        fields = {"from": old.name, "to": new.name, "types": plan.types, "retires": plan.retires}
-        detail = json.dumps(fields, ensure_ascii=False)
+        fields: dict[str, object] = {
+            "from": old.name,
+            "to": new.name,
+            "types": plan.types,
+            "retires": plan.retires,
+        }
+        histories = {name: old.histories.get(name) for name in plan.types}
+        fields["handlers"] = {name: own and own.handler for name, own in histories.items()}
         for database in dict.fromkeys((new.database, old.database)):
+            detail = json.dumps(
+                fields | {"is_source": database is old.database}, ensure_ascii=False
+            )
             audit = database.abilities.require_audit_writer()
             await audit.record(MOVE, actor=actor, detail=detail, count=count)
 
@@ -125,13 +140,17 @@ class Move:
             return False
         # Only the group that this move has drained.
         drained = old.consumer.broker, old.consumer.group
-        listed = await own_queues_of(sources, old.name)
+        listed = await own_queues_of(sources, old.name, old.database)
         queues = {place: listed[place] for place in listed if place == drained}
+        if not self.plan.uses_broker and any(
+            queue_size(queue) for own in queues.values() for queue in own
+        ):
+            queues = {}
         await Retirement(sources, old.name, old.database, queues, old.consumer).run(actor, progress)
         return True
 
     async def _resume(self, actor: str) -> None:
         for side in (self.plan.old, self.plan.new):
             pause = await side.pause_of(inbox_route(side.name))
-            if pause is not None and pause.reason == self.plan.pause_reason:
+            if pause is not None and pause.reason.startswith((self.plan.pause_reason, MOVED_AWAY)):
                 await side.pauses.resume(pause.route, actor=actor, reason="moved")

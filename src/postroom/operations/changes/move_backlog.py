@@ -8,6 +8,7 @@ from typing import cast
 
 from postroom.abilities.gap_log import RECORDED, write_gap
 from postroom.broker import ALL_TOPICS, Builder, DeadLetter, Delivery, GapReporter, Keeper, Sample
+from postroom.checks.takeovers import covers
 from postroom.consumer.receiving.delivery import stored_row
 from postroom.consumer.receiving.identifier import Identifier
 from postroom.consumer.receiving.identity import identity_error, message_to_store
@@ -86,7 +87,7 @@ class BacklogMove:
                     identified = await as_old.of_delivery(delivery)
                     # In a log, the consumer of an earlier move reads the same messages itself.
                     is_gone = identified.message.type in plan.gone and _published_at(delivery)
-                    if plan.retires and (is_gone or self._new_ignores(identified.message)):
+                    if plan.retires and (is_gone or self._is_unwanted(identified.message)):
                         continue
                 rows += _rows(old, identified)
             await old.tables.store_messages(old.name, rows)
@@ -133,6 +134,13 @@ class BacklogMove:
             await new.tables.store_messages(new.name, rows)
 
         await self._drain(new, new.consumer.topics, store)
+
+    def _is_unwanted(self, message: Message) -> bool:
+        """Return whether a shared topic has brought the old group a type that it never handled."""
+        old, new = self.plan.old, self.plan.new
+        is_new_ones = new.consumer.handlers.find(message) and message.topic in new.consumer.topics
+        never_had = old.histories and not covers(old.histories, message.type)
+        return bool(is_new_ones and never_had) or self._new_ignores(message)
 
     def _new_ignores(self, message: Message) -> bool:
         """`ParkGaps` needs the versions of ignored messages too."""

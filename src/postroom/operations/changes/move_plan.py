@@ -6,12 +6,22 @@ from datetime import UTC, datetime
 from typing import cast
 
 from postroom.abilities.moving import ConsumerTables, consumer_tables
+from postroom.abilities.skip_advice import total_skips
 from postroom.abilities.type_history import type_histories
 from postroom.abilities.workers import TypeHistory
 from postroom.broker import ALL_TOPICS, Broker, Keeper, QueueStatus, Source
-from postroom.checks.takeovers import GUIDE, covers, moved_away, past_moves, was_shared
+from postroom.checks.takeovers import (
+    GUIDE,
+    UNFINISHED,
+    covers,
+    history_of,
+    moved_away,
+    past_moves,
+    was_shared,
+)
 from postroom.consumer import Consumer
 from postroom.consumer.topics import topics_of
+from postroom.consumer.versions import ParkGaps
 from postroom.errors import ConsumerNotFound, InvalidOperation, UnknownType
 from postroom.ids import every_delivery
 from postroom.message import Entry, Message, State
@@ -21,14 +31,13 @@ from postroom.operations.changes.retire import own_queues_of, require_up
 from postroom.operations.groups import queue_size
 from postroom.operations.notices import counted
 from postroom.operations.sources import Database, Sources
-from postroom.route import Routes, retyped, type_title
+from postroom.route import Routes, retyped, task_name, type_title
 from postroom.settings import suggestion
 from postroom.store import Pausable, Pause, Store, inbox_route
 
 Histories = Mapping[str, TypeHistory]
 NEVER = datetime(1970, 1, 1, tzinfo=UTC)
 FOREVER = datetime(9999, 1, 1, tzinfo=UTC)
-_UNFINISHED = "a move has not finished"
 
 
 @dataclass(frozen=True, slots=True)
@@ -86,14 +95,34 @@ class MovePlan:
     @property
     def pause_reason(self) -> str:
         """The reason of the pauses that keep workers from starting before the move has finished."""
-        return f"{_UNFINISHED}; run `postroom move {self.old.name} {self.new.name}` again"
+        return _pause_reason(self.old, self.new)
+
+    @property
+    def keeps_name(self) -> bool:
+        """Whether only the database changes, so that the group stays."""
+        return self.old.name == self.new.name
+
+    @property
+    def keeps_own_versions(self) -> bool:
+        """Whether the new consumer has versions of other types, which may use the same keys."""
+        old, new = self.old, self.new
+        return new.consumer.versions is not None and any(
+            retyped(name, new.name, old.name) not in self.types and not history.is_given_up
+            for name, history in new.histories.items()
+        )
+
+    @property
+    def copies_versions(self) -> bool:
+        """Versions have no type, so those of types that stay could hide the new consumer's own."""
+        is_mixed = self.keeps_own_versions and not self.retires
+        return self.new.consumer.versions is not None and not (is_mixed or self.is_repeat)
 
     @property
     def uses_broker(self) -> bool:
         """False if the new consumer reads the very queue or group that the old one has read."""
         source, former = self.new.consumer.source, self.old.consumer.source
         is_same = (source.queue, source.group) == (former.queue, former.group) != (None, None)
-        return not (self.is_repeat or is_same)
+        return not (self.is_repeat or is_same or self.keeps_name)
 
     @property
     def ids_until(self) -> datetime:
@@ -166,7 +195,10 @@ class MovePlan:
     def stays(self, message: Message) -> bool:
         """Return whether the old consumer keeps a handler for the message."""
         if self.old.is_declared:
-            return self.old.consumer.handlers.find(message) is not None
+            handlers = self.old.consumer.handlers
+            return (
+                handlers.find(message) is not None and handlers.type_of(message) not in self.types
+            )
         return message.type in self.remaining
 
 
@@ -175,12 +207,13 @@ async def plan_move(
 ) -> MovePlan:
     """Take the types that the old consumer had, the new one has, and the old one has given up."""
     old, new = await _sides(sources, old_name, new_name, old_store)
+    is_resumed = await _is_resumed(old, new)
     moves = await past_moves(old.database.store)
     gone = moved_away(moves, old_name, old.histories)
     received = {retyped(move.type, move.old, old_name) for move in moves if move.new == old_name}
     had = {*old.histories, *received} - gone.keys()
     handled = {retyped(name, new_name, old_name) for name in new.consumer.handlers.names()}
-    kept = old.consumer.handlers.names() if old.is_declared else {}
+    kept = _kept(old, new, types)
     possible = {name for name in had if covers(handled, name)}
     possible |= {name for name in handled if covers(had, name) and name not in gone}
     possible = {name for name in possible if not covers(kept, name)}
@@ -189,7 +222,7 @@ async def plan_move(
     if not chosen and not done:
         raise _nothing_to_move(old, new, had)
     current = {name for name in had if name in received or not old.histories[name].is_given_up}
-    remaining = set(kept) if old.is_declared else current - chosen
+    remaining = set(old.consumer.handlers.names()) if old.is_declared else current - chosen
     is_known = old.is_declared or had or any(move.retires for move in done.values())
     plan = MovePlan(
         sources=sources,
@@ -201,8 +234,36 @@ async def plan_move(
         retires=bool(is_known and not remaining),
         is_repeat=not chosen,
     )
-    await _check(plan)
+    await _check(plan, is_resumed=is_resumed)
     return plan
+
+
+def _pause_reason(old: Side, new: Side) -> str:
+    return f"{UNFINISHED}; run `postroom move {old.name} {new.name}` again"
+
+
+async def _is_resumed(old: Side, new: Side) -> bool:
+    """Return whether this move was interrupted; refuse it if another one was."""
+    is_resumed = False
+    for side in (old, new):
+        pause = await side.pause_of(inbox_route(side.name))
+        if pause is not None and pause.reason.startswith(UNFINISHED):
+            if pause.reason != _pause_reason(old, new):
+                fix = "finish that move first, even to undo it"
+                raise InvalidOperation(f"consumer {side.name}: {pause.reason}", fix=fix)
+            is_resumed = True
+    return is_resumed
+
+
+def _kept(old: Side, new: Side, types: Collection[str]) -> set[str]:
+    """Return the old consumer's types, except those with an empty handler for a moved function."""
+    kept = set()
+    new_handlers = new.consumer.handlers.names()
+    for name, handler in old.consumer.handlers.names().items() if old.is_declared else ():
+        former = old.histories[name].handler if name in old.histories else handler
+        if former == handler or not (name in types or new_handlers.get(name) == former):
+            kept.add(name)
+    return kept
 
 
 async def _sides(
@@ -210,8 +271,13 @@ async def _sides(
 ) -> tuple[Side, Side]:
     postroom = sources.postroom
     declared = {consumer.name: consumer for consumer in reversed(sources.consumers)}
-    if old_name == new_name or not old_name:
-        raise InvalidOperation("a move needs the names of two different consumers")
+    old_home = sources.inbox(old_name)
+    has_own_database = old_store is not None and not old_home.is_reached_by(old_store)
+    if not old_name or (old_name == new_name and not has_own_database):
+        raise InvalidOperation(
+            "a move needs the names of two different consumers",
+            fix="if only its database changes, name the former one with --from-store (`old_store`)",
+        )
     if new_name not in declared:
         hint = f" ({suggestion(new_name, sorted(declared))})" if declared else ""
         raise ConsumerNotFound(
@@ -220,28 +286,35 @@ async def _sides(
         )
     require_up(sources)
     new = declared[new_name]
-    old = declared.get(old_name) or await _undeclared(sources, old_name, new)
-    old_home = sources.inbox(old_name)
-    if old_store is not None and not old_home.is_reached_by(old_store):
+    if old_store is not None and has_own_database:
         await postroom.open_store(old_store, wait=False)
         old_home = Database(old_store, old_name)
+    old = declared.get(old_name) or await _undeclared(sources, old_name, old_home, new)
+    is_old_declared = old_name in declared and old_name != new_name
     sides = []
-    for consumer, home in ((old, old_home), (new, sources.inbox(new_name))):
+    for consumer, is_declared, home in (
+        (old, is_old_declared, old_home),
+        (new, True, sources.inbox(new_name)),
+    ):
         tables = consumer_tables(home.store)
         workers = await home.abilities.workers()
         histories = type_histories(worker for worker in workers if worker.consumer == consumer.name)
         broker = postroom.broker_of(consumer)
-        sides.append(Side(consumer, consumer.name in declared, home, broker, histories, tables))
+        sides.append(Side(consumer, is_declared, home, broker, histories, tables))
     return sides[0], sides[1]
 
 
-async def _undeclared(sources: Sources, name: str, new: Consumer) -> Consumer:
+async def _undeclared(sources: Sources, name: str, home: Database, new: Consumer) -> Consumer:
     """Return the new consumer's options under the old name, for the broker that has its group."""
     old = replace(new, name=name)
     names_queue = bool(new.source.queue or new.source.group)
     if not names_queue:
         old.introduce_to(sources.postroom.broker_of(old))
-    brokers = sorted({broker for broker, _ in await own_queues_of(sources, name)})
+    groups = await own_queues_of(sources, name, home)
+    brokers = sorted({broker for broker, _ in groups})
+    queues = [queue for own in groups.values() for queue in own]
+    if names_queue and queues and all(queue.dead and not queue.ready for queue in queues):
+        return old  # the consumer of an existing queue has a dead-letter queue of its own too
     if len(brokers) > 1:
         problem = f"{name} has a group in several brokers: {', '.join(brokers)}"
         raise InvalidOperation(problem, fix="keep it in the code for the move, without handlers")
@@ -280,16 +353,14 @@ def _nothing_to_move(old: Side, new: Side, had: Collection[str]) -> Exception:
     )
 
 
-async def _check(plan: MovePlan) -> None:
+async def _check(plan: MovePlan, *, is_resumed: bool) -> None:
     old, new = plan.old, plan.new
-    # A killed move's own subscription may still be listed.
-    is_resumed = False
-    for side in (old, new):
-        pause = await side.pause_of(inbox_route(side.name))
-        if pause is not None and pause.reason.startswith(_UNFINISHED):
-            if pause.reason != plan.pause_reason:
-                raise InvalidOperation(f"consumer {side.name}: {pause.reason}")
-            is_resumed = True
+    if plan.keeps_name and not plan.retires:
+        raise InvalidOperation(
+            f"{old.name} would be in two databases with one group, because its workers also had "
+            + ", ".join(sorted(plan.remaining)),
+            fix="give the new consumer another name",
+        )
     backlog = 0
     for side in (old, new):
         queues = []
@@ -297,9 +368,11 @@ async def _check(plan: MovePlan) -> None:
             side.consumer.introduce_to(side.broker)
             queues = await plan.queues(side)
             _check_broker(plan, side, queues)
+        # A killed move's own subscription may still be listed.
         await require_stopped(side.database, side.name, () if is_resumed else queues)
         backlog += sum(map(queue_size, queues))
-    needs_group = plan.uses_broker and old.broker and not (old.is_declared or plan.is_local)
+    has_group = old.broker and not (old.is_declared or plan.is_local or plan.is_repeat)
+    needs_group = has_group and (plan.uses_broker or plan.keeps_name)
     if needs_group and not is_resumed and not await old.queues():
         raise InvalidOperation(
             f"{old.name} has no group in the broker, so its backlog cannot be found",
@@ -308,6 +381,9 @@ async def _check(plan: MovePlan) -> None:
         )
     if not plan.is_repeat:
         _check_topics(plan)
+        _check_local_routes(plan)
+        _warn_of_versions(plan)
+        await _warn_of_ignored(plan)
         await _check_shared(plan, backlog)
 
 
@@ -352,16 +428,64 @@ def _check_topics(plan: MovePlan) -> None:
         text = f"{old.name} may still receive the moved types on {', '.join(shared)}: {fix} there"
         plan.sources.warn("still_subscribed", f"{text}, or run `postroom topology --prune`")
         return
-    is_split = any(topic in old.consumer.topics for topic in shared) and not all(
-        covers(new.consumer.handlers.names(), name) for name in plan.remaining
-    )
-    for side in (old, new) if is_split else (old,):
-        if not side.ignores_unknown:
-            raise InvalidOperation(
-                f"consumer {side.name} would receive types that it has no handler for, on "
-                + ", ".join(shared),
-                fix=fix,
-            )
+    is_split = any(topic in old.consumer.topics for topic in shared)
+    _require_handlers(old, plan.types, ", ".join(shared))
+    _require_handlers(new, plan.remaining if is_split else (), ", ".join(shared))
+
+
+def _check_local_routes(plan: MovePlan) -> None:
+    """A local route writes each of its types to all of its consumers."""
+    routes = plan.new.consumer.routes or Routes()
+    for side, types in ((plan.old, plan.types), (plan.new, plan.remaining)):
+        for name in types if side.is_declared else ():
+            route = routes.of_type(name)
+            if route is not None and task_name(name) is None and side.name in route.consumers:
+                _require_handlers(side, [name], f"route {route.name}")
+
+
+def _require_handlers(side: Side, types: Collection[str], place: str) -> None:
+    handled = side.consumer.handlers.names()
+    if not (side.ignores_unknown or all(covers(handled, name) for name in types)):
+        raise InvalidOperation(
+            f"consumer {side.name} would receive types that it has no handler for, on {place}",
+            fix='set errors={UnknownType: "ignore"}',
+        )
+
+
+def _warn_of_versions(plan: MovePlan) -> None:
+    old, new = plan.old, plan.new
+    if plan.retires:
+        return
+    if any(isinstance(side.consumer.versions, ParkGaps) for side in (old, new)):
+        text = (
+            "if the moved types share their versions with types that stay, `ParkGaps` waits for "
+            "versions that never arrive; use `IgnoreStale`, or one topic that both consumers read"
+        )
+        plan.sources.warn("version_gaps", text)
+    if plan.keeps_own_versions:
+        text = (
+            f"the key versions stay with {old.name}, because they have no type and {new.name} has "
+            "its own; a stale message of a moved type can take effect once"
+        )
+        plan.sources.warn("versions_not_moved", text)
+
+
+async def _warn_of_ignored(plan: MovePlan) -> None:
+    """The old consumer may have run without the handlers, and skipped its backlog."""
+    old = plan.old
+    workers = [each for each in await old.database.abilities.workers() if each.consumer == old.name]
+    skips = (skip for skip in total_skips(workers) if skip.reason == "ignored")
+    given_up = [
+        name for name in plan.types if name in old.histories and old.histories[name].is_given_up
+    ]
+    if ignored := sum(skip.count for skip in skips if covers(given_up, skip.type)):
+        text = (
+            f"{old.name} has run without the handlers, and has ignored "
+            f"{counted(ignored, 'message')} that {plan.new.name} may never get; before you start "
+            f"the workers, run `postroom reconcile --from {plan.new.name} --repair "
+            "--include-in-flight` with each producer's application"
+        )
+        plan.sources.warn("messages_ignored", text)
 
 
 async def _check_shared(plan: MovePlan, backlog: int) -> None:
@@ -370,18 +494,14 @@ async def _check_shared(plan: MovePlan, backlog: int) -> None:
     shared = {
         name
         for name in plan.types
-        if name in old.histories and was_shared(old.histories[name], new.histories.get(name))
+        if (history := history_of(old.histories, name))
+        and was_shared(history, history_of(new.histories, name))
     }
-    has_own_types = any(
-        retyped(name, new.name, old.name) not in plan.types and not history.is_given_up
-        for name, history in new.histories.items()
-    )
-    joins_versions = new.consumer.versions is not None and has_own_types
+    joins_versions = plan.keeps_own_versions and plan.copies_versions
     for side in (old, new) if shared or joins_versions else ():
         async for page in stored_pages(side.database, side.name, handled=False):
             backlog += sum(
-                plan.moving_type(row.message) in shared
-                or (joins_versions and row.state not in (State.DEAD, State.SCHEDULED))
+                plan.moving_type(row.message) in shared or (joins_versions and _has_position(row))
                 for row in page
             )
     if backlog and (shared or joins_versions):
@@ -392,3 +512,8 @@ async def _check_shared(plan: MovePlan, backlog: int) -> None:
             fix="pause the producers' route, let the old workers finish, replay or discard dead "
             f"letters of that type, and stop them again (see {GUIDE})",
         )
+
+
+def _has_position(row: Entry) -> bool:
+    """Return whether the other consumer's versions could overtake a stored message."""
+    return row.message.version is not None or row.state not in (State.DEAD, State.SCHEDULED)

@@ -6,6 +6,7 @@ from typing import Literal
 
 from postroom._internal.arguments import check_arguments
 from postroom._internal.redact import redacted
+from postroom.checks.takeovers import UNFINISHED
 from postroom.errors import ConsumerNotFound, InvalidOperation, StoreUnavailable
 from postroom.operations.changes.execute import announce, checked_actor, one_line
 from postroom.operations.changes.schedules import cover_pause, find_schedule
@@ -73,13 +74,24 @@ async def change_pause(
     warnings = []
     if action == "pause":
         warnings = await _warnings(sources, database, route)
-    elif task is not None and (current := (await database.abilities.pauses()).get(route)):
-        warnings = await cover_pause(sources, task, consumer, current)
+    elif current := (await database.abilities.pauses()).get(route):
+        warnings = await _resume_warnings(sources, current, consumer, task)
     change = store.pause if action == "pause" else store.resume
     if changed := await change(route, actor=actor, reason=reason):
         announce(sources, action, 1)
     pause = (await database.abilities.pauses()).get(route)
     return PauseResult(route=route, changed=changed, pause=pause, warnings=tuple(warnings))
+
+
+async def _resume_warnings(
+    sources: Sources, pause: Pause, consumer: str | None, task: str | None
+) -> list[Notice]:
+    if task is not None:
+        return await cover_pause(sources, task, consumer, pause)
+    if pause.reason.startswith(UNFINISHED):
+        text = f"its keys may now be handled out of order, because {pause.reason}"
+        return [Notice(code="out_of_order", message=text)]
+    return []
 
 
 def _unsupported(route: str) -> InvalidOperation:

@@ -13,8 +13,9 @@ from postroom.abilities.audit_reader import AuditReader
 from postroom.abilities.gap_log import CLEARED, GapLog, open_gaps, write_gap
 from postroom.abilities.moving import consumer_tables
 from postroom.abilities.tasks import ScheduleRecord
+from postroom.abilities.type_history import type_histories
 from postroom.broker import Broker, Builder, Keeper, QueueStatus
-from postroom.checks.takeovers import GUIDE, unfinished_takeovers
+from postroom.checks.takeovers import GUIDE, moved_away, past_moves, unfinished_takeovers
 from postroom.consumer import Consumer
 from postroom.errors import ConsumerNotFound, InvalidOperation, SchemaMismatch, StoreUnavailable
 from postroom.operations.changes.consumer_change import (
@@ -28,6 +29,7 @@ from postroom.operations.changes.execute import announce
 from postroom.operations.groups import introduce, queue_size
 from postroom.operations.selection import known_consumers
 from postroom.operations.sources import Database, Sources
+from postroom.route import task_name
 from postroom.settings import suggestion
 from postroom.store import consumer_of, inbox_route, periodic_task_of
 
@@ -132,7 +134,7 @@ async def plan_retirement(sources: Sources, name: str, *, force: bool) -> Retire
     consumer_tables(database.store)
     if not force and name not in sources.homes:
         await _require_known(database, name)
-    queues = await own_queues_of(sources, name)
+    queues = await own_queues_of(sources, name, database)
     await require_stopped(database, name, [queue for own in queues.values() for queue in own])
     for route in sources.postroom.routes:
         if name in route.consumers:
@@ -146,7 +148,7 @@ async def plan_retirement(sources: Sources, name: str, *, force: bool) -> Retire
         sources.warn("still_declared", text)
     others = [consumer for consumer in sources.consumers if consumer.name != name]
     stores = [home.store for home in sources.databases]
-    for takeover in await unfinished_takeovers(stores, others, sources.postroom.consumers):
+    for takeover in await unfinished_takeovers(stores, others, sources.application):
         if takeover.old == name:
             text = (
                 f"{takeover.new} has handlers for types of {name}; unless it should handle them "
@@ -185,8 +187,12 @@ def _detail(name: str) -> str:
     return json.dumps({"consumer": name}, ensure_ascii=False)
 
 
-async def own_queues_of(sources: Sources, name: str) -> dict[tuple[str, str], list[QueueStatus]]:
+async def own_queues_of(
+    sources: Sources, name: str, home: Database
+) -> dict[tuple[str, str], list[QueueStatus]]:
     """Return the consumer's queues by broker and group, except those that another one reads."""
+    if not await _may_have_group(sources, name, home):
+        return {}
     postroom, queues = sources.postroom, {}
     introduce(postroom, [name])
     for broker_name, broker in postroom.brokers.items():
@@ -203,6 +209,18 @@ async def own_queues_of(sources: Sources, name: str) -> dict[tuple[str, str], li
             sources.note("not_deleted", f"what the `Source` of {name} names stays; tell its owner")
             queues[broker_name, group] = []  # it may still have dead letters of its own
     return queues
+
+
+async def _may_have_group(sources: Sources, name: str, home: Database) -> bool:
+    """Return False if a group of that name can only be another service's."""
+    workers = [worker for worker in await home.abilities.workers() if worker.consumer == name]
+    moves = moved_away(await past_moves(home.store), name, {}).values()
+    if any(move.new == name for move in moves):
+        return False  # it has taken its group to another database
+    if declared := [consumer for consumer in sources.consumers if consumer.name == name]:
+        return any(consumer.broker for consumer in declared)
+    types = [*type_histories(workers), *(move.type for move in moves)]
+    return not types or any(task_name(kind) is None for kind in types)
 
 
 def _groups(sources: Sources, name: str) -> list[str]:

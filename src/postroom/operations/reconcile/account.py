@@ -101,7 +101,7 @@ class Account:
         if rows and self._takeovers is None:
             stores = [home.store for home in sources.databases if not home.down]
             self._takeovers = await unfinished_takeovers(
-                stores, sources.consumers, sources.postroom.consumers
+                stores, sources.consumers, sources.application
             )
         for takeover in self._takeovers or ():
             store = sources.inbox(takeover.old).store

@@ -152,7 +152,7 @@ async def _note_gaps(sources: Sources) -> None:
     postroom = sources.postroom
     sources.warnings[:] = [notice for notice in sources.warnings if notice.code != "shared_inbox"]
     if not postroom.settings.relay.keep_sent:
-        text = "relay.keep_sent is false, so sent messages are deleted and cannot be compared"
+        text = "retention.keep_sent is false, so sent messages are deleted and cannot be compared"
         sources.warn("not_kept", text)
     for route in postroom.routes:
         if route.at_most_once:

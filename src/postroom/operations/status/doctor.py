@@ -246,9 +246,7 @@ class Checker:
         for name, database in usable.items():
             await self._collect(name, self._old_rows(database))
         stores = [database.store for database in usable.values()]
-        self._findings += await takeover_warnings(
-            stores, sources.consumers, self._postroom.consumers
-        )
+        self._findings += await takeover_warnings(stores, sources.consumers, sources.application)
 
     async def _old_rows(self, database: Database) -> AsyncIterator[Finding | None]:
         store, retention = database.store, self._postroom.settings.retention

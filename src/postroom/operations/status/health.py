@@ -23,7 +23,7 @@ from postroom.broker import (
 from postroom.checks.broker import missing_queues
 from postroom.checks.finding import CONSUMER_PATH
 from postroom.checks.store import replication
-from postroom.checks.takeovers import covers, takeovers
+from postroom.checks.takeovers import MOVED_AWAY, UNFINISHED, covers, takeovers
 from postroom.consumer import Consumer
 from postroom.message import State
 from postroom.operations.groups import consumer_of_group
@@ -172,7 +172,9 @@ def _pause_findings(part: RouteStatus | ConsumerStatus, *arguments: str) -> Iter
     """A pause degrades the status, so that it is not forgotten, but does not fail `doctor`."""
     if (pause := part.operator_pause) is not None:
         about, route = route_title(pause.route), pause.route
-        command = "resume", *arguments
+        # Its reason has the steps; a resume alone would repeat or reorder messages.
+        is_for_move = pause.reason.startswith((UNFINISHED, MOVED_AWAY))
+        command = () if is_for_move else ("resume", *arguments)
         finding = _problem(
             ProblemCode.OPERATOR_PAUSED, about, paused_by(pause), *command, route=route
         )
@@ -307,7 +309,7 @@ def _if_moved(
 ) -> StatusFinding:
     """Name the command for a consumer whose handlers have moved, or that the code no longer has."""
     workers = [worker for inbox in status.consumers for worker in inbox.workers]
-    application = sources.postroom.consumers
+    application = sources.application
     is_declared = any(consumer.name == name for consumer in (*sources.consumers, *application))
     if is_declared and not message_type:
         return finding

@@ -1,0 +1,259 @@
+"""Old code after a move, and the splits and merges in which a type is not all that matters."""
+
+import pytest
+
+from postroom import Route
+from postroom.broker import Source
+from postroom.consumer import IgnoreStale, ParkGaps
+from postroom.drivers import open_store
+from postroom.errors import InvalidOperation, Undecodable
+from postroom.operations import Operations
+from postroom.operations.changes.move_records import RecordMove
+from tests.operations.moving.shop import ACTOR, IGNORES, database_url, on, run_old
+from tests.support.waiting import until
+
+SPLIT = {"billing": "placed", "invoicing": "paid"}
+RENAME = {"invoicing": "placed paid"}
+
+
+def codes(result):
+    return {notice.code for notice in result.warnings}
+
+
+async def run_beside_audit(shop, types):
+    shop.share_topic()
+    async with shop.deployed(audit="*", billing=types) as app, shop.running(app):
+        await shop.send(app, "paid", rounds=20)
+        await shop.handled(40)
+
+
+async def run_briefly(shop, **consumers):
+    """Leave a record of the workers."""
+    async with shop.deployed(**consumers) as app, shop.running(app):
+        pass
+
+
+# Old code
+
+
+@on("sqlite-embedded", "postgresql-kafka", "postgresql-rabbitmq")
+@pytest.mark.soak_except("embedded")
+@pytest.mark.parametrize("code", [SPLIT, RENAME], ids=["split", "rename"])
+async def test_old_code_pauses_itself_until_the_move_is_undone(shop, code):
+    await run_old(shop, billing="placed paid")
+    async with shop.deployed(**code) as app:
+        await shop.move(app, "billing", "invoicing").apply(actor=ACTOR)
+    effects = len(shop.effects)
+
+    async with shop.deployed(billing="placed paid") as app:
+        async with shop.running(app):
+            await shop.send(app, "placed paid")
+            problems = (await Operations(app).status()).problems
+        assert len(shop.effects) == effects
+        (pause,) = [problem for problem in problems if "paused by" in problem]
+        assert "a handler that was moved to invoicing" in pause
+        assert "postroom resume" not in pause
+
+        await shop.move(app, "invoicing", "billing").apply(actor=ACTOR)
+        await shop.finish(app, "placed paid")
+
+
+async def test_an_interrupted_move_must_be_finished_before_it_is_undone(shop, monkeypatch):
+    await run_old(shop, billing="placed paid")
+    monkeypatch.setattr(RecordMove, "copy_ids", None)
+    async with shop.deployed(**RENAME) as app:
+        with pytest.raises(TypeError):
+            await shop.move(app, "billing", "invoicing").apply(actor=ACTOR)
+
+    async with shop.deployed(billing="placed paid") as app:
+        with pytest.raises(InvalidOperation, match="finish that move first"):
+            await shop.move(app, "invoicing", "billing").preview()
+        assert not any(
+            "postroom resume" in text for text in (await Operations(app).status()).problems
+        )
+        assert "out_of_order" in codes(await Operations(app).resume("billing", actor=ACTOR))
+
+
+async def test_undoing_a_split_on_a_shared_topic_retires_the_new_consumer(shop):
+    shop.share_topic()
+    options = {"billing": IGNORES, "invoicing": IGNORES}
+    await run_old(shop, billing="placed paid")
+    async with shop.deployed(options=options, **SPLIT) as app:
+        await shop.move(app, "billing", "invoicing").apply(actor=ACTOR)
+        await shop.finish(app, "placed paid")
+        await shop.send(app, "placed paid", rounds=2)
+
+    async with shop.deployed(billing="placed paid") as app:
+        result = await shop.move(app, "invoicing", "billing").apply(actor=ACTOR)
+        await shop.finish(app, "placed paid")
+
+    assert result.retired
+
+
+# The same name in another database
+
+
+@on("sqlite-embedded", "sqlite-rabbitmq", "sqlite-kafka")
+@pytest.mark.soak_except("embedded")
+async def test_a_consumer_keeps_its_name_and_its_group_in_a_new_database(shop, tmp_path):
+    await run_old(shop, billing="placed paid")
+
+    with database_url("sqlite", None, tmp_path) as url:
+        async with shop.deployed(url, billing="placed paid") as service, shop.deployed() as app:
+            with pytest.raises(InvalidOperation, match="--from-store"):
+                await shop.move(service, "billing", "billing").preview()
+            for _ in range(2):
+                former = open_store(shop.store_url)
+                await shop.move(service, "billing", "billing", old_store=former).apply(actor=ACTOR)
+            retirement = await Operations(app).retire("billing").apply(actor=ACTOR)
+            await shop.finish(service, "placed paid", producer=app)
+
+            assert await shop.stored(app, "billing") == []
+    assert retirement.queued == 0
+
+
+# Splits
+
+
+async def test_a_split_may_leave_empty_handlers(shop):
+    shop.share_topic()
+    await run_old(shop, billing="placed paid")
+
+    async with shop.deployed(**SPLIT) as app:
+        for consumer, kind in zip(app.consumers, ("paid", "placed"), strict=True):
+            consumer.on(shop.prefix + kind, into=dict)(lambda _: None)
+        warnings = [finding.fix for finding in (await Operations(app).checks()).warnings]
+
+        result = await shop.move(app, "billing", "invoicing").apply(actor=ACTOR)
+        await shop.finish(app, "placed paid")
+
+    assert any("postroom move billing invoicing" in fix for fix in warnings)
+    assert result.types == (f"{shop.prefix}paid",)
+
+
+async def test_a_late_move_names_the_repair_for_what_the_old_consumer_has_ignored(shop):
+    shop.share_topic()
+    options = {"billing": IGNORES, "invoicing": IGNORES | {"source": Source(start="latest")}}
+    await run_briefly(shop, billing="placed paid")
+    async with shop.deployed(options=options, billing="placed") as app, shop.running(app):
+        await shop.send(app, "paid placed", rounds=3)
+        await shop.handled(3)
+
+    async with shop.deployed(options=options, **SPLIT) as app:
+        result = await shop.move(app, "billing", "invoicing").apply(actor=ACTOR)
+
+    (warning,) = [notice.message for notice in result.warnings if notice.code == "messages_ignored"]
+    assert "billing has run without the handlers, and has ignored" in warning
+    assert "postroom reconcile --from invoicing --repair" in warning
+
+
+async def test_a_split_of_a_local_route_needs_both_to_ignore_the_others_type(shop):
+    options = {name: {"broker": None} for name in SPLIT}
+    shop.routes = [Route(name="local", types=(f"{shop.prefix}*",), consumers=("billing",))]
+    await run_briefly(shop, options=options, billing="placed paid")
+    shop.routes = [Route(name="local", types=(f"{shop.prefix}*",), consumers=tuple(SPLIT))]
+
+    async with shop.deployed(options=options, **SPLIT) as app:
+        with pytest.raises(InvalidOperation, match="no handler for, on route local"):
+            await shop.move(app, "billing", "invoicing").preview()
+    options = {name: own | IGNORES for name, own in options.items()}
+    async with shop.deployed(options=options, **SPLIT) as app:
+        await shop.move(app, "billing", "invoicing").apply(actor=ACTOR)
+        await shop.finish(app, "placed paid")
+
+
+async def test_a_split_warns_that_parked_gaps_may_never_fill(shop):
+    options = {name: {"versions": ParkGaps()} for name in SPLIT}
+    await run_briefly(shop, options=options, billing="placed paid")
+
+    async with shop.deployed(options=options, **SPLIT) as app:
+        assert "version_gaps" in codes(await shop.move(app, "billing", "invoicing").preview())
+
+
+async def test_the_versions_of_types_that_stay_do_not_hide_the_new_consumers_messages(shop):
+    options = {name: {"versions": IgnoreStale()} for name in SPLIT}
+    deployment = shop.deployed(options=options, billing="placed paid", invoicing="sent")
+    async with deployment as app, shop.running(app):
+        shop.put(app, "placed", "42", version=7)
+        shop.put(app, "sent", "42", version=1)
+        await shop.publish(app)
+        await shop.handled(2)
+
+    async with shop.deployed(options=options, billing="placed", invoicing="sent paid") as app:
+        result = await shop.move(app, "billing", "invoicing").apply(actor=ACTOR)
+        shop.put(app, "sent", "42", version=2)
+        await shop.finish(app, "sent")
+
+    assert "versions_not_moved" in codes(result)
+
+
+# Patterns
+
+
+async def test_a_merge_into_a_consumer_with_a_pattern_waits_until_both_are_drained(shop):
+    await run_beside_audit(shop, "paid")
+
+    async with shop.deployed(audit="*") as app:
+        await shop.send(app, "paid")
+        with pytest.raises(InvalidOperation, match="both have handled"):
+            await shop.move(app, "billing", "audit").preview()
+
+
+async def test_a_consumer_that_always_had_a_pattern_takes_nothing_over(shop):
+    await run_beside_audit(shop, "placed paid")
+
+    async with shop.deployed(audit="*", **SPLIT) as app:
+        warnings = (await Operations(app).checks()).warnings
+
+    assert [finding.about for finding in warnings if "postroom move" in finding.fix] == [
+        "consumer invoicing"
+    ]
+
+
+# Groups and queues of others
+
+
+async def test_a_task_consumer_leaves_another_services_group_of_its_name(shop, tmp_path):
+    def with_task(name):
+        app = shop.application()
+        app.task(name="send", consumer=app.consumer(name, broker=None))(lambda: None)
+        return app
+
+    with database_url("sqlite", None, tmp_path) as url:
+        async with shop.deployed(url, mail="paid") as other:
+            async with shop.running(other):
+                pass
+            await shop.send(other, "paid", rounds=2)
+            async with with_task("mail") as app:
+                await app.store.migrate()
+                async with shop.running(app):
+                    pass
+                assert (await Operations(app).retire("mail").preview()).queued == 0
+            async with with_task("notify") as app:
+                await shop.move(app, "mail", "notify").apply(actor=ACTOR)
+                await Operations(app).retire("mail").apply(actor=ACTOR)
+                assert await shop.stored(app, "mail") == []
+            assert [queue.ready for queue in await other.broker.queues()] == [2]
+
+
+@on("sqlite-rabbitmq")
+@pytest.mark.soak
+async def test_dead_letters_go_along_if_both_read_one_existing_queue(shop):
+    await run_briefly(shop, legacy="paid")
+    source = Source(queue=(await _queue_of(shop, "legacy")))
+    own = {"source": source, "mode": "broker", "on_failover": "pause"}
+    options = {"billing": own, "invoicing": own}
+    async with shop.deployed(options=options, billing="paid") as app, shop.running(app):
+        shop.put(app, "paid", "dead", error=Undecodable("declined"))
+        await shop.publish(app)
+        await until(lambda: app.broker.dead_letters("billing"))
+
+    async with shop.deployed(options=options, invoicing="paid") as app:
+        await shop.move(app, "billing", "invoicing").apply(actor=ACTOR)
+        await shop.finish(app, "paid")
+
+
+async def _queue_of(shop, group):
+    async with shop.deployed() as app:
+        parts = app.broker.topology({group: ()})
+    return next(part.name for part in parts if part.name.endswith(f".{group}"))
