@@ -54,6 +54,8 @@ __all__ = [
 FILE = "postroom.toml"
 """The default settings file."""
 PREFIX = "POSTROOM_"
+APPLICATIONS_DATABASE = "the application's database"
+"""The origin of a store that an engine or a URL in the code has set."""
 DEFAULT_OUTBOX = "default"
 """The name of the outbox in `store`, if there are others and `outbox_name` is not set."""
 
@@ -299,7 +301,7 @@ def with_arguments(settings: Settings, store: str, arguments: Mapping[str, Any])
     known = SettingsArguments.__annotations__
     for name in arguments.keys() - known.keys():
         raise SettingsError(f"unknown option {name!r}; {suggestion(name, known)}")
-    values, origins = dict(arguments), {**settings.origins, "store": "the application's database"}
+    values, origins = dict(arguments), {**settings.origins, "store": APPLICATIONS_DATABASE}
     if "broker" in values:
         # None may come from a missing variable, and must not select a local file.
         if values["broker"] is None:

@@ -176,7 +176,8 @@ def test_a_handler_that_fails_again_is_a_problem_before_its_message_is_dead(shop
     shop.lease("consumer", {"inbox:billing": True})
 
     assert shop.cli("status", "--json").json["problems"] == [
-        "consumer billing: messages wait, because ValueError: again"
+        "consumer billing: messages wait, because ValueError: again "
+        "(fix the cause, then run: postroom retry --from billing)"
     ]
 
 

@@ -135,7 +135,8 @@ def test_status_finds_messages_of_a_route_that_nobody_serves(
     served = shop.cli("status", "--check", "--json")
 
     assert (alone.code, beside.code) == (1, 1)
-    assert alone.json["problems"] == ["1 unsent and no relay alive (postroom relay)", STRANDED]
+    no_relay = [] if scheduled else ["1 unsent and no relay alive (postroom relay)"]
+    assert alone.json["problems"] == [*no_relay, STRANDED]
     assert beside.json["problems"] == [STRANDED]
     assert beside.json["relays"][0]["routes"] == ["default"]
     assert STRANDED not in served.json["problems"]

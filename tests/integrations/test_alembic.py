@@ -418,7 +418,7 @@ def test_a_schema_per_tenant(on_postgresql, select):
     project.downgrade()
 
     project.assert_current("?schema=acme")
-    assert project.doctor("?schema=acme").notes
+    assert not project.doctor("?schema=acme").notes
     assert project.sql("select schemaname from pg_tables where tablename = 'postroom_outbox'") == [
         ("acme",)
     ]

@@ -2,6 +2,7 @@
 
 import hashlib
 from collections.abc import Collection, Mapping, Sequence
+from contextvars import ContextVar
 from dataclasses import dataclass, replace
 from datetime import datetime, timedelta
 from typing import Literal, NamedTuple, Protocol, runtime_checkable
@@ -15,6 +16,8 @@ from postroom.statement import Statement
 
 INTERRUPTED = Retry(delay=timedelta(0), error=WAS_INTERRUPTED, attempted=False)
 """The outcome that ends a handover without a result."""
+runs_until_empty: ContextVar[bool] = ContextVar("runs_until_empty", default=False)
+"""Set by a command for the heartbeats of its consumers."""
 Bottleneck = Literal[
     "transactions",
     "concurrency",
@@ -187,6 +190,8 @@ class Worker:
     history: Sequence[TypeHistory] = ()
     """That of the ended workers that it has deleted."""
     pausing: Sequence[PausingMessage] = ()
+    ends_when_empty: bool = False
+    """Whether it was started with `--until-empty`."""
     delays_starts: bool = True
     """Whether due messages may wait for a rate limit or a broker's retry; True if unknown."""
 

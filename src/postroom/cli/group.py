@@ -6,6 +6,7 @@ The help has commands by task, plain placeholders, and no former spellings.
 import errno
 import traceback
 from collections.abc import Sequence
+from contextlib import suppress
 from copy import copy
 from typing import Any
 
@@ -16,9 +17,16 @@ from postroom._internal.redact import redacted
 from postroom.cli.exit_codes import CommandFailed, Exit, exit_code_for
 from postroom.cli.filters import NAME_CONSUMER
 from postroom.cli.output import accept_any_character, eprint, is_closed_pipe
-from postroom.cli.runtime import GlobalOptions
-from postroom.errors import ConsumerNotFound, OperationError, PostroomError, StoreUnavailable
+from postroom.cli.runtime import GlobalOptions, global_options
+from postroom.errors import (
+    BrokerUnavailable,
+    ConsumerNotFound,
+    OperationError,
+    PostroomError,
+    StoreUnavailable,
+)
 from postroom.operations.status.doctor import fix_for
+from postroom.settings import Settings
 
 _WITH_VALUE = ("--app", "--config", "--outbox")
 _FLAGS = ("--debug",)
@@ -84,7 +92,7 @@ class RootGroup(TyperGroup):
                 raise
             if is_closed_pipe(error):
                 raise BrokenPipeError(errno.EPIPE, "the reader has ended") from error
-            code, reason, fix = _describe(error)
+            code, reason, fix = _describe(error, ctx)
             if isinstance(ctx.obj, GlobalOptions) and ctx.obj.debug:
                 eprint(redacted("".join(traceback.format_exception(error))))
             if isinstance(error, StoreUnavailable) and getattr(ctx.obj, "outbox", None):
@@ -101,7 +109,15 @@ class RootGroup(TyperGroup):
 _HANDLED_BY_TYPER = (typer.Abort, BrokenPipeError)
 
 
-def _describe(error: Exception) -> tuple[Exit, str, str]:
+def _settings_in(context: Any, error: Exception) -> Settings | None:
+    """Return the settings whose URL an outage concerns."""
+    if isinstance(error, StoreUnavailable | BrokerUnavailable):
+        with suppress(Exception):  # loading them may be what has failed
+            return global_options(context).settings()
+    return None
+
+
+def _describe(error: Exception, context: Any) -> tuple[Exit, str, str]:
     match error:
         case CommandFailed():
             return error.code, error.reason, error.fix
@@ -110,7 +126,7 @@ def _describe(error: Exception) -> tuple[Exit, str, str]:
         case OperationError():
             return exit_code_for(error), error.problem, error.fix
         case PostroomError():
-            return exit_code_for(error), error.reason, fix_for(error)
+            return exit_code_for(error), error.reason, fix_for(error, _settings_in(context, error))
         case OSError():
             return Exit.BUG, f"{type(error).__name__}: {error}", "--debug shows the traceback"
         case _:

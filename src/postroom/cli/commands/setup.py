@@ -246,7 +246,7 @@ async def _ping(
         except TopologyMissing as error:
             missing.append(name)
             eprint(f"warning: {urls[name]} is reachable, but {error.reason}", "yellow")
-            eprint(fix_for(error, broker="the settings"))
+            eprint(fix_for(error, postroom.settings, name))
         else:
             report(f"{urls[name]}: ready")
     return {

@@ -40,14 +40,13 @@ from postroom.operations.status.health import unconsumed_queues
 from postroom.operations.status.problems import ProblemCode, StatusNotice
 from postroom.operations.status.reader import StatusReader
 from postroom.route import DEFAULT_BROKER
-from postroom.settings import PREFIX
+from postroom.settings import APPLICATIONS_DATABASE, PREFIX, Settings
 from postroom.store import Query
 from postroom.stores.sqlite_paths import CANNOT_OPEN
 
 _SAMPLED = 1000
 """How many outbox rows are read for their topics."""
 _SEE_STATUS = "see `{}` for details, and `postroom --help` for the repair commands"
-_FIX_STORE = "fix that, or correct the URL (POSTROOM_STORE) if another database is meant"
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -66,11 +65,31 @@ class CheckReport:
     """The `findings` about `status`, as in `Status.findings`."""
 
 
-def fix_for(error: PostroomError, *, broker: str = "POSTROOM_BROKER") -> str:
-    """Return the suggested fix for an error; empty if its reason is enough.
+def _place_of(key: str, settings: Settings | None) -> str:
+    """Return where a URL can be changed; no variable overrides one in the application's code."""
+    variable = PREFIX + key.upper().replace(".", "__")
+    if settings is None:
+        return variable
+    origin = settings.origins.get(key)
+    if origin is not None and origin.startswith("DATABASES"):
+        return f"the URL in {origin}"
+    is_default = {"store": settings.store_is_implicit, "broker": settings.broker_is_implicit}
+    if origin in (key, APPLICATIONS_DATABASE) or (origin is None and not is_default.get(key)):
+        return f"the application's {'database URL' if key == 'store' else f'`{key}`'}"
+    return variable
 
-    `broker` is the environment variable that holds the URL of the broker in question.
-    """
+
+def _fix_store(settings: Settings, owner: str | None = None) -> str:
+    place = f"the `store` of {owner}" if owner else _place_of("store", settings)
+    return f"fix that, or correct {place} if another database is meant"
+
+
+def fix_for(
+    error: PostroomError, settings: Settings | None = None, broker_name: str = DEFAULT_BROKER
+) -> str:
+    """Return the suggested fix for an error; empty if its reason is enough."""
+    key = "broker" if broker_name == DEFAULT_BROKER else f"brokers.{broker_name}"
+    store, broker = _place_of("store", settings), _place_of(key, settings)
     is_foreign = "owner to create it" in error.reason or "owner create it" in error.reason
     states_own_fix = is_foreign or " handlers" in error.reason or CANNOT_OPEN in error.reason
     match error:
@@ -78,7 +97,7 @@ def fix_for(error: PostroomError, *, broker: str = "POSTROOM_BROKER") -> str:
             return (
                 "make the workers' pools smaller: see docs/guides/hosted-databases.md"
                 if too_many_connections(error)
-                else "nothing was changed; set POSTROOM_STORE if another database is meant"
+                else f"nothing was changed; set {store} if another database is meant"
             )
         case TopologyMissing() if not is_foreign:
             return (
@@ -191,7 +210,9 @@ class Checker:
         """Report that the configured store could not be opened, so that `run` checks the rest."""
         self._sources.main.down = True
         self._checked.append(name := f"store {redacted(url)}")
-        self._add(Finding(about=name, problem=error.reason, fix=_FIX_STORE))
+        self._add(
+            Finding(about=name, problem=error.reason, fix=_fix_store(self._postroom.settings))
+        )
 
     async def run(self) -> Self:
         """Check the stores, consumers and brokers, and read the status."""
@@ -216,12 +237,11 @@ class Checker:
         )
         brokers = postroom.brokers if is_needed else {}
         for name, broker in brokers.items():
-            suffix = "" if name == DEFAULT_BROKER else f"S__{name.upper()}"
             own = [consumer for consumer in sources.consumers if consumer.broker == name]
             findings = self._broker_findings(name, broker, own)
             self._checked.append(f"broker {name}")
             with self._clock.as_current():
-                await self._collect(f"broker {name}", findings, variable=f"{PREFIX}BROKER{suffix}")
+                await self._collect(f"broker {name}", findings, broker=name)
         if self._passive:
             self._findings += _skipped(brokers, sources.consumers)
         return self
@@ -233,7 +253,9 @@ class Checker:
             url = redacted(self._postroom.settings.store)
             name = f"store of {database.owner}" if database.owner else f"store {url}"
             self._checked.append(name)
-            if await self._collect(name, self._store_findings(name, database)):
+            if await self._collect(
+                name, self._store_findings(name, database), owner=database.owner
+            ):
                 usable[name] = database
             elif database is not sources.main:
                 database.down = True
@@ -293,7 +315,12 @@ class Checker:
             self._findings.append(finding)
 
     async def _collect(
-        self, name: str, findings: AsyncIterator[Finding | None], *, variable: str = ""
+        self,
+        name: str,
+        findings: AsyncIterator[Finding | None],
+        *,
+        broker: str = DEFAULT_BROKER,
+        owner: str | None = None,
     ) -> bool:
         """Add the findings; return whether all checks could run."""
         try:
@@ -301,7 +328,8 @@ class Checker:
                 self._add(finding)
         except PostroomError as error:
             down = isinstance(error, StoreUnavailable)
-            fix = _FIX_STORE if down else fix_for(error, broker=variable)
+            settings = self._postroom.settings
+            fix = _fix_store(settings, owner) if down else fix_for(error, settings, broker)
             self._add(Finding(about=name, problem=error.reason, fix=fix))
             return False
         return True
@@ -323,7 +351,6 @@ class Checker:
             connector = await store_checks.replication_status(store, postroom.routes)
             yield store_checks.replication(connector)
         yield await store_checks.unmigrated(name, store)
-        yield await store_checks.alembic(name, store)
         now, inboxes = await store.now(), await store.inboxes(window=consumer_checks.SETTLED)
         if consumers or inboxes:
             yield await store_checks.worker_grants(name, store)

@@ -35,6 +35,7 @@ from postroom.operations.sources import Sources
 from postroom.operations.status.attempts import hung_attempts, queue_waiting_since
 from postroom.operations.status.model import (
     PENDING,
+    UNSENT,
     BrokerStatus,
     ConsumerStatus,
     RouteStatus,
@@ -52,6 +53,7 @@ from postroom.settings import HealthOptions
 from postroom.store import Pause, inbox_route, route_title
 
 _NO_HANDLER = re.compile(rf"{NO_HANDLER}([^\s;]+)(?:;|$)")
+_FIX_CAUSE = "fix the cause, then run"
 _PAUSE_DELAY = timedelta(minutes=1)
 """The time in which a paused consumer should have left a broker that has no delivery limit."""
 _WITHOUT_DELIVERY_LIMIT = frozenset({"memory", "sqlite", "redis"})
@@ -230,6 +232,12 @@ def _pause_of(group: str, status: Status, outbox: str | None) -> Pause | None:
     return next((inbox.operator_pause for inbox in status.consumers if inbox.name == name), None)
 
 
+def _has_due_work(part: RouteStatus | ConsumerStatus) -> bool:
+    """A scheduled message needs no process until it is due, so that cron may start the workers."""
+    is_overdue = bool(part.counts[State.SCHEDULED]) and part.oldest_at is not None
+    return is_overdue or any(part.counts[state] for state in UNSENT)
+
+
 def _outbox_problems(
     status: Status, configured: Collection[str], limits: HealthOptions
 ) -> Iterator[StatusFinding]:
@@ -244,13 +252,16 @@ def _outbox_problems(
             yield from _pause_findings(route, "--route", route.name)
             continue
         for error in route.errors:
-            yield _because(ProblemCode.MESSAGES_REFUSED, about, "messages wait", error, route.name)
+            refused = _because(
+                ProblemCode.MESSAGES_REFUSED, about, "messages wait", error, route.name
+            )
+            yield replace(refused, fix=_FIX_CAUSE, command=("retry", "--route", route.name))
         if route.oldest_at and (age := status.at - route.oldest_at) > limits.max_age:
             problem = f"the oldest unsent message has waited for {span(age)}"
             yield _problem(ProblemCode.MESSAGE_TOO_OLD, about, problem, route=route.name)
     alive = [relay for relay in status.relays if relay.alive]
     unsent = {route.name: sum(route.counts[state] for state in PENDING) for route in status.routes}
-    if any(unsent.values()) and not alive:
+    if any(map(_has_due_work, status.routes)) and not alive:
         problem = f"{sum(unsent.values())} unsent and no relay alive"
         yield _problem(ProblemCode.NO_RELAY, "", problem, "relay")
     elif status.relays and not alive:
@@ -280,7 +291,8 @@ def _consumer_problems(
         if inbox.blocked_keys and not is_local:
             keys = f"{counted(inbox.blocked_keys, 'blocked key')} in its database"
             yield _problem(ProblemCode.DEAD_LETTERS, about, keys, "held", "list", *option)
-    if (stored := sum(inbox.counts[state] for state in PENDING)) and not inbox.has_worker:
+    if _has_due_work(inbox) and not inbox.has_worker:
+        stored = sum(inbox.counts[state] for state in PENDING)
         are = f"{counted(stored, 'message')} {'are' if stored > 1 else 'is'}"
         finding = _problem(
             ProblemCode.NO_WORKER, "", f"{are} stored for {about}, which is not running"
@@ -289,6 +301,8 @@ def _consumer_problems(
     if not inbox.operator_pause:
         for error in inbox.errors:
             finding = _because(ProblemCode.HANDLER_FAILING, about, "messages wait", error, route)
+            retry = "retry", "--from", inbox.name, *option
+            finding = replace(finding, fix=_FIX_CAUSE, command=retry)
             if unhandled := _NO_HANDLER.match(error):
                 type_name = shell.quote(unhandled[1])
                 discard = "discard", "--from", inbox.name, "--type", type_name, *option
@@ -404,6 +418,7 @@ def worker_notices(status: Status, consumers: Sequence[Consumer]) -> Iterator[No
     killed = silent & {consumer.name for consumer in consumers}
     periodic = {record.consumer for record in status.schedules if record.next_tick}
     periodic |= {consumer.name for consumer in consumers if periodic_tasks(consumer)}
+    periodic -= {inbox.name for inbox in status.consumers if _is_started_on_demand(inbox)}
     for name in sorted((periodic | killed) - served - unreadable):
         reason = "its last one did not stop cleanly" if name in killed else "it has periodic tasks"
         message = f"consumer {name} has no worker, and {reason}"
@@ -421,6 +436,11 @@ def worker_notices(status: Status, consumers: Sequence[Consumer]) -> Iterator[No
     running = [consumer for consumer in consumers if consumer.name in served]
     yield from unrecorded_schedules(status, running)
     yield from shared_schedule_notices(status)
+
+
+def _is_started_on_demand(inbox: ConsumerStatus) -> bool:
+    """Return whether all its recorded workers ran until they had no work, as under cron."""
+    return bool(inbox.workers) and all(worker.ends_when_empty for worker in inbox.workers)
 
 
 def unjudged_notices(status: Status, outbox: str | None) -> Iterator[Notice]:

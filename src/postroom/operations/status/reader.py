@@ -14,7 +14,7 @@ from postroom._internal.clock import LONGEST
 from postroom._internal.redact import redacted
 from postroom._internal.tasks import timeout_after
 from postroom.abilities.gap_log import GapLog
-from postroom.abilities.reserved_rows import waits_without_failure
+from postroom.abilities.reserved_rows import lacks_handler, waits_without_failure
 from postroom.abilities.running_rows import is_handed_over
 from postroom.abilities.workers import Worker
 from postroom.app import Postroom
@@ -601,7 +601,8 @@ async def _route_status(
         rows = [row for row in rows if not waits_without_failure(row)]
         # Waiting for an earlier version blocks nothing and resolves itself, so it is not a problem
         # yet. Nor is a first failure, which is what retries are for.
-        rows = [row for row in rows if row.blocks and row.attempts != 1]
+        rows = [row for row in rows if row.blocks]
+        rows = [row for row in rows if row.attempts != 1 or lacks_handler(row.error or "")]
     due_since = stats.oldest_unsent_at if stats.due_since is None else stats.due_since
     return RouteStatus(
         name=route,
