@@ -72,7 +72,9 @@ class Admin:
         queues = members
         if names.partitions is not None:
             queues = await passive(connection, *names.partition_queues(group))
-        if not queues and not dead:
+        dead_count = sum(each.message_count or 0 for each in dead)
+        # An empty dead-letter queue must not hide that the group's own queue was deleted.
+        if not queues and not (dead_count or (dead and members)):
             return None
         return QueueStatus(
             group=group,
@@ -80,7 +82,7 @@ class Admin:
             ready=sum(each.message_count or 0 for each in queues),
             out=0,
             delayed=None,
-            dead=sum(each.message_count or 0 for each in dead),
+            dead=dead_count,
             oldest_at=None,
             consumers=sum(each.consumer_count or 0 for each in members),
         )
