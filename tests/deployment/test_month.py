@@ -36,7 +36,7 @@ from tests.support.servers import missing
 
 pytestmark = [pytest.mark.soak, pytest.mark.month, pytest.mark.timeout(1500)]
 
-LAST_RELEASE = "0.6.0"
+LAST_RELEASE = "0.7.0"
 CALM = 10
 PAYMENTS_OUTAGE = 180
 CONSEQUENCES = ("ConsumerPaused", "LatencyFastBurn", "LatencySlowBurn", *RESTART_ALERTS)

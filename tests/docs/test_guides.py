@@ -1,5 +1,7 @@
 """Each guide opens with a program, which prints what the guide shows."""
 
+import re
+
 import pytest
 
 from tests.support.manual import ROOT, blocks, follow, run
@@ -10,6 +12,8 @@ WITHOUT_A_PROGRAM = {
     "existing-system",  # leads to three other guides
     "runbook",  # examines the program of `failures`
 }
+EXPLAINED = {"failover": "server has changed", "existing-consumer": "AMQP cannot tell whether"}
+"""The warnings that these guides are about, or tell how to end."""
 ALL_GUIDES = {path.stem for path in (ROOT / "docs/guides").glob("*.md")}
 GUIDES = sorted(ALL_GUIDES - TESTED_ELSEWHERE - WITHOUT_A_PROGRAM)
 
@@ -23,6 +27,22 @@ def opening(guide):
         elif steps:
             break
     return steps
+
+
+def warnings_after(guide, folder):
+    """Return the warnings of `status` and `doctor` for each application that the guide has run."""
+    text = "".join(step.text for step in opening(guide) if step.language == "console")
+    exports = "".join(f"{line}\n" for line in re.findall(r"(?m)^\$ (export .+)", text))
+    program = r"\b((?:flask --app \S+ )?postroom(?: --app \S+)?)"
+    programs = set(re.findall(rf"{program} (?:run|consume|relay)\b", text))
+    # A problem may be the guide's subject, such as a dead letter.
+    outputs = [
+        run(f"{exports}{program} {command} 2>&1; test $? -lt 2", folder)
+        for program in programs
+        for command in ("status", "doctor")
+    ]
+    warnings = re.findall(r"(?m)^(?:! )?warning: .+", "\n".join(outputs))
+    return [text for text in warnings if guide not in EXPLAINED or EXPLAINED[guide] not in text]
 
 
 def needs_servers(guide):
@@ -40,6 +60,8 @@ def test_a_guide_opens_with_a_program_and_its_output(guide):
 def test_the_opening(guide, tmp_path):
     follow(opening(guide), tmp_path)
 
+    assert warnings_after(guide, tmp_path) == []
+
 
 @pytest.mark.soak
 @pytest.mark.slow
@@ -51,6 +73,8 @@ def test_the_opening_on_servers(guide, postgresql, rabbitmq, tmp_path, monkeypat
     with database(postgresql) as standby:
         monkeypatch.setenv("STANDBY_URL", standby)
         follow(opening(guide), tmp_path)
+
+        assert warnings_after(guide, tmp_path) == []
 
 
 @pytest.mark.soak

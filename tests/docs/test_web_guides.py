@@ -125,7 +125,7 @@ def test_the_other_frameworks_with_two_workers(project, app):
     assert query(project, "select * from postroom_relay") == []
 
 
-def test_init_and_doctor_point_to_alembic(shop):
+def test_init_points_to_alembic(shop):
     assert "alembic" not in shop.cli("doctor").out.lower()
     with closing(sqlite3.connect(shop.path / "shop.db")) as connection:
         connection.execute("create table alembic_version (version_num text)")
@@ -135,7 +135,7 @@ def test_init_and_doctor_point_to_alembic(shop):
     assert (init.code, doctor.code) == (0, 0)
     assert "up to date" in init.out
     assert "docs/guides/alembic.md" in init.err
-    assert "docs/guides/alembic.md" in doctor.out
+    assert "alembic" not in doctor.out.lower()
     assert "no problems found" in doctor.out
 
 

@@ -395,3 +395,34 @@ async def _is_paused(app):
 
 async def _is_stored(shop, app, count):
     return len(await shop.stored(app, "billing")) >= count
+
+
+# Calm
+
+
+@pytest.mark.soak
+@pytest.mark.timeout(420)
+@on("postgresql-rabbitmq")
+async def test_handlers_that_take_five_minutes_within_their_limit_get_no_warning(shop):
+    """Nothing is shortened here."""
+    async with shop.deployed() as app:
+
+        async def export(body):
+            await asyncio.sleep(300 if body["number"] < 2 else 0)
+            shop.effects.append(body["number"])
+
+        for number, mode in enumerate(["direct", "store-first"]):
+            consumer = app.consumer(f"export-{mode}", mode=mode, concurrency=1, timeout="6m")
+            consumer.on(f"{shop.prefix}{number}", into=dict, transaction=False)(export)
+        async with shop.running(app):
+            await shop.send(app, "0 1", rounds=20)
+            readings = []
+            while not shop.effects:
+                status = await Operations(app).status()
+                warnings = [notice for notice in status.warnings if notice.level == "warning"]
+                readings.append([*status.problems, *warnings])
+                await asyncio.sleep(5)
+            await shop.handled(40)
+
+    assert len(readings) > 40
+    assert not any(readings)
