@@ -72,7 +72,7 @@ class System(ExitStack):
         self.expected = defaultdict(list)
         """By account: the numbers of the orders that must take effect, in order."""
         self.finding = ""
-        """The lines in which `status` has reported the incident."""
+        """The output of `status` that has reported the incident."""
         self.output = ""
         """That of the operator's last command."""
         self._last_number = 0

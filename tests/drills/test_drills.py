@@ -37,7 +37,7 @@ class Drill:
     simulated: str = ""
     """What differs from the real incident."""
     is_quick: bool = False
-    """Whether it runs in `make check`."""
+    """Whether it runs in `make check`; each takes over ten seconds, because of Prometheus."""
 
 
 APART = ("relay", "consume")
@@ -203,7 +203,7 @@ DRILLS = [
         remedy=[
             runbook("find --state waiting", shows="no tax rate"),
             by_hand("Fix the cause", do.fix),
-            runbook("retry --from", NAME="billing"),
+            printed("retry --from"),
         ],
     ),
     Drill(
@@ -361,7 +361,6 @@ DRILLS = [
         codes=["operator_paused"],
         finding="consumer billing: paused by .*new tax rates",
         remedy=[printed("resume")],
-        is_quick=True,
     ),
     Drill(
         "PostroomPauseIgnored",
