@@ -112,6 +112,8 @@ class HealthOptions:
     """The same in a broker's queue or an inbox, where consumers retry after a delay."""
     accept_losses: tuple[str, ...] = ()
     """Names or patterns of the topics whose gaps are not reported; `*` is any text."""
+    on_demand: bool = False
+    """Whether a scheduler starts the workers and relays, so that none runs until work is due."""
 
     def __post_init__(self) -> None:
         """Reject a negative or absurdly long duration."""

@@ -4,7 +4,7 @@ import socket
 import sqlite3
 import sys
 from contextlib import closing
-from datetime import timedelta
+from datetime import UTC, datetime, timedelta
 
 import pytest
 
@@ -25,6 +25,7 @@ IGNORING = """
 billing = app.consumer("billing", errors={UnknownType: "ignore"})
 billing.on("paid", into=dict, topic="orders")(lambda order: None)
 """
+ON_DEMAND = {"POSTROOM_HEALTH__ON_DEMAND": "true"}
 EMBEDDED = "broker='sqlite:///broker.db'"
 
 
@@ -90,20 +91,32 @@ def test_a_consumer_needs_no_worker_until_a_call_is_due(application, delay, code
         if not delay:
             connection.execute("update postroom_outbox set due_at = 1")
 
-    status = cli("status", "--check", "--json")
+    (problem,) = cli("status", "--json").json["problems"]
+    status = cli("status", "--check", "--json", **ON_DEMAND)
 
+    assert ("set health.on_demand" in problem) == bool(delay)
     assert (status.code, status.json["warnings"]) == (code, [])
+
+
+def test_a_relay_is_not_needed_until_a_message_is_due(application):
+    cli = application()
+    cli("init")
+    app = sys.modules["advised"].app
+    with app.begin() as session:
+        app.put(session, {}, type="paid", deliver_at=datetime.now(UTC) + timedelta(days=1))
+
+    assert "set health.on_demand" in text_of(cli("status"))
+    assert cli("status", "--check", **ON_DEMAND).code == 0
 
 
 def test_periodic_tasks_of_workers_that_a_scheduler_starts_get_no_warning(application):
     cli = application(PERIODIC)
     cli("init")
-    never_started = cli("status", "--json").json["warnings"]
 
     assert cli("run", "--until-empty").code == 0
 
-    assert "has no worker" in never_started[0]
-    assert cli("status", "--json").json["warnings"] == []
+    assert "has no worker" in cli("status", "--json").json["warnings"][0]
+    assert cli("status", "--json", **ON_DEMAND).json["warnings"] == []
 
 
 def test_only_init_mentions_alembics_autogenerate(application):

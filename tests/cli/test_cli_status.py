@@ -135,8 +135,9 @@ def test_status_finds_messages_of_a_route_that_nobody_serves(
     served = shop.cli("status", "--check", "--json")
 
     assert (alone.code, beside.code) == (1, 1)
-    no_relay = [] if scheduled else ["1 unsent and no relay alive (postroom relay)"]
-    assert alone.json["problems"] == [*no_relay, STRANDED]
+    no_relay, stranded = alone.json["problems"]
+    assert no_relay.startswith("1 unsent and no relay alive (")
+    assert stranded == STRANDED
     assert beside.json["problems"] == [STRANDED]
     assert beside.json["relays"][0]["routes"] == ["default"]
     assert STRANDED not in served.json["problems"]

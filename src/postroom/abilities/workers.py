@@ -2,7 +2,6 @@
 
 import hashlib
 from collections.abc import Collection, Mapping, Sequence
-from contextvars import ContextVar
 from dataclasses import dataclass, replace
 from datetime import datetime, timedelta
 from typing import Literal, NamedTuple, Protocol, runtime_checkable
@@ -16,8 +15,6 @@ from postroom.statement import Statement
 
 INTERRUPTED = Retry(delay=timedelta(0), error=WAS_INTERRUPTED, attempted=False)
 """The outcome that ends a handover without a result."""
-runs_until_empty: ContextVar[bool] = ContextVar("runs_until_empty", default=False)
-"""Set by a command for the heartbeats of its consumers."""
 Bottleneck = Literal[
     "transactions",
     "concurrency",
@@ -190,8 +187,6 @@ class Worker:
     history: Sequence[TypeHistory] = ()
     """That of the ended workers that it has deleted."""
     pausing: Sequence[PausingMessage] = ()
-    ends_when_empty: bool = False
-    """Whether it was started with `--until-empty`."""
     delays_starts: bool = True
     """Whether due messages may wait for a rate limit or a broker's retry; True if unknown."""
 

@@ -5,7 +5,6 @@ from collections.abc import Awaitable, Callable
 from contextlib import suppress
 
 from postroom._internal.tasks import task_group, timeout_at, wait_at_most
-from postroom.abilities.workers import runs_until_empty
 from postroom.cli.counters import EventCounter
 from postroom.cli.exit_codes import CommandFailed, Exit, InvalidUsage
 from postroom.cli.filters import parse_duration
@@ -41,7 +40,6 @@ class RunUntil:
             return
         if self._deadline is None and self._limit is not None:
             self._deadline = asyncio.get_running_loop().time() + self._limit.total_seconds()
-        runs_until_empty.set(True)
         done, timed_out = asyncio.Event(), False
         async with task_group() as group:
             group.create_task(_run_then_set(runner, done))

@@ -27,7 +27,6 @@ from postroom.abilities.workers import (
     TypeHistory,
     Worker,
     fingerprint,
-    runs_until_empty,
 )
 from postroom.consumer.attempts.bottleneck import UsageWindow, find_bottleneck
 from postroom.consumer.attempts.request import Attempt
@@ -294,7 +293,6 @@ class Heartbeat:
             last_effect_at=moment(last_effect_at) if math.isfinite(last_effect_at) else None,
             history=[history.shifted(self._clock_offset) for history in self._history],
             pausing=[pausing.describe(message_id, moment) for message_id in pausing_ids],
-            ends_when_empty=runs_until_empty.get(),
             delays_starts=options.rate_limit is not None or options.mode == "broker",
         )
 

@@ -129,6 +129,8 @@ grace = "25s"
 # max_queue_age = "15m"
 # Topics that lose unread messages on purpose, and whose gaps are not reported.
 # accept_losses = []
+# True if a scheduler starts the workers, so that none must run until work is due.
+# on_demand = false
 
 # Routes: a message uses the first whose `types` match. Producers and consumers need the same ones.
 # Brokers such as Kafka keep the order of a key only within a topic, so give all types of one

@@ -53,6 +53,7 @@ from postroom.settings import HealthOptions
 from postroom.store import Pause, inbox_route, route_title
 
 _NO_HANDLER = re.compile(rf"{NO_HANDLER}([^\s;]+)(?:;|$)")
+_ON_DEMAND = "if a scheduler starts the workers, set health.on_demand"
 _FIX_CAUSE = "fix the cause, then run"
 _PAUSE_DELAY = timedelta(minutes=1)
 """The time in which a paused consumer should have left a broker that has no delivery limit."""
@@ -232,8 +233,8 @@ def _pause_of(group: str, status: Status, outbox: str | None) -> Pause | None:
     return next((inbox.operator_pause for inbox in status.consumers if inbox.name == name), None)
 
 
-def _has_due_work(part: RouteStatus | ConsumerStatus) -> bool:
-    """A scheduled message needs no process until it is due, so that cron may start the workers."""
+def _is_due(part: RouteStatus | ConsumerStatus) -> bool:
+    """Return whether it has a message that is not scheduled for later."""
     is_overdue = bool(part.counts[State.SCHEDULED]) and part.oldest_at is not None
     return is_overdue or any(part.counts[state] for state in UNSENT)
 
@@ -261,9 +262,11 @@ def _outbox_problems(
             yield _problem(ProblemCode.MESSAGE_TOO_OLD, about, problem, route=route.name)
     alive = [relay for relay in status.relays if relay.alive]
     unsent = {route.name: sum(route.counts[state] for state in PENDING) for route in status.routes}
-    if any(map(_has_due_work, status.routes)) and not alive:
+    is_due = any(map(_is_due, status.routes))
+    if any(unsent.values()) and not alive and (is_due or not limits.on_demand):
         problem = f"{sum(unsent.values())} unsent and no relay alive"
-        yield _problem(ProblemCode.NO_RELAY, "", problem, "relay")
+        finding = _problem(ProblemCode.NO_RELAY, "", problem, "relay")
+        yield finding if is_due else replace(finding, fix=f"{_ON_DEMAND}; otherwise run")
     elif status.relays and not alive:
         # A clean stop removes the heartbeat, so this relay was killed or lost the database.
         last = max(status.relays, key=lambda relay: relay.seen_at)
@@ -291,12 +294,13 @@ def _consumer_problems(
         if inbox.blocked_keys and not is_local:
             keys = f"{counted(inbox.blocked_keys, 'blocked key')} in its database"
             yield _problem(ProblemCode.DEAD_LETTERS, about, keys, "held", "list", *option)
-    if _has_due_work(inbox) and not inbox.has_worker:
-        stored = sum(inbox.counts[state] for state in PENDING)
+    stored = sum(inbox.counts[state] for state in PENDING)
+    if stored and not inbox.has_worker and (_is_due(inbox) or not limits.on_demand):
         are = f"{counted(stored, 'message')} {'are' if stored > 1 else 'is'}"
         finding = _problem(
             ProblemCode.NO_WORKER, "", f"{are} stored for {about}, which is not running"
         )
+        finding = finding if _is_due(inbox) else replace(finding, fix=_ON_DEMAND)
         yield _if_moved(finding, inbox.name, status, sources)
     if not inbox.operator_pause:
         for error in inbox.errors:
@@ -409,7 +413,9 @@ def _queue_problems(
             yield _problem(ProblemCode.CONSUMER_BEHIND, about, problem, consumer=name)
 
 
-def worker_notices(status: Status, consumers: Sequence[Consumer]) -> Iterator[Notice]:
+def worker_notices(
+    status: Status, consumers: Sequence[Consumer], limits: HealthOptions
+) -> Iterator[Notice]:
     """Warn before any work is late. It is no problem, because cron may start the workers."""
     served = {inbox.name for inbox in status.consumers if inbox.has_worker}
     unreadable = {name for name, error in status.consumer_databases.items() if error}
@@ -418,8 +424,8 @@ def worker_notices(status: Status, consumers: Sequence[Consumer]) -> Iterator[No
     killed = silent & {consumer.name for consumer in consumers}
     periodic = {record.consumer for record in status.schedules if record.next_tick}
     periodic |= {consumer.name for consumer in consumers if periodic_tasks(consumer)}
-    periodic -= {inbox.name for inbox in status.consumers if _is_started_on_demand(inbox)}
-    for name in sorted((periodic | killed) - served - unreadable):
+    expected = killed if limits.on_demand else periodic | killed
+    for name in sorted(expected - served - unreadable):
         reason = "its last one did not stop cleanly" if name in killed else "it has periodic tasks"
         message = f"consumer {name} has no worker, and {reason}"
         yield StatusNotice(code=ProblemCode.NO_WORKER, message=message, consumer=name)
@@ -436,11 +442,6 @@ def worker_notices(status: Status, consumers: Sequence[Consumer]) -> Iterator[No
     running = [consumer for consumer in consumers if consumer.name in served]
     yield from unrecorded_schedules(status, running)
     yield from shared_schedule_notices(status)
-
-
-def _is_started_on_demand(inbox: ConsumerStatus) -> bool:
-    """Return whether all its recorded workers ran until they had no work, as under cron."""
-    return bool(inbox.workers) and all(worker.ends_when_empty for worker in inbox.workers)
 
 
 def unjudged_notices(status: Status, outbox: str | None) -> Iterator[Notice]:

@@ -236,7 +236,7 @@ class StatusReader:
         if self.max_age is None:
             return self.host.settings.health
         age = max(timedelta(0), min(self.max_age, LONGEST))
-        return HealthOptions(max_age=age, max_queue_age=age)
+        return replace(self.host.settings.health, max_age=age, max_queue_age=age)
 
     def _given(self, postroom: Postroom) -> Sequence[AnyConsumer]:
         return belonging_to(self.host, postroom.name, self.consumers or self.host.consumers)
@@ -254,7 +254,7 @@ class StatusReader:
         warnings = (
             *map(as_notice, stalls),
             *status.warnings,
-            *health.worker_notices(status, sources.consumers),
+            *health.worker_notices(status, sources.consumers, self._limits),
             *gap_notices(status, sources),
             *backlog_advice(status, sources),
             *skip_notices(status),
