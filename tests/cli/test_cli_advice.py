@@ -98,6 +98,19 @@ def test_a_consumer_needs_no_worker_until_a_call_is_due(application, delay, code
     assert (status.code, status.json["warnings"]) == (code, [])
 
 
+@pytest.mark.soak
+def test_the_advice_for_a_locked_database_is_not_to_start_it(application):
+    cli = application(TASK, url="sqlite:///shop.db?timeout=0.05")
+    cli("init")
+    with closing(sqlite3.connect("shop.db")) as holder:
+        holder.execute("begin immediate")
+
+        text = text_of(cli("doctor"))
+
+    assert "end the transaction of the program that holds the lock" in text
+    assert "start the database" not in text
+
+
 def test_a_relay_is_not_needed_until_a_message_is_due(application):
     cli = application()
     cli("init")

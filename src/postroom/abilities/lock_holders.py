@@ -27,9 +27,16 @@ class LockHolders:
     """The likeliest first."""
     is_exact: bool = True
     """False if the server only tells which sessions are old enough to hold the lock."""
+    blocks_handlers: bool = True
+    """False if no handler's transaction waits; a handler may still have a connection of its own."""
     missing_grant: str = ""
     """What this role needs to see the rest."""
     has_failed: bool = False
+
+    @property
+    def is_cause(self) -> bool:
+        """Whether the handlers wait for these sessions, as far as the server tells."""
+        return bool(self.holders) and self.blocks_handlers
 
 
 @runtime_checkable

@@ -37,7 +37,6 @@ _RENAME_WINDOW = timedelta(hours=1)
 """A consumer that starts within this time after another went idle may be the same one, renamed."""
 _NEW_FOR = timedelta(days=7)
 """How long after its first message a consumer counts as new."""
-_FIX_OUTAGE = "start the database of its `begin`, or correct the URL there"
 _FIX_DISK = "free space on the disk of the database of its `begin`"
 
 
@@ -152,6 +151,13 @@ async def subscription(consumer: Consumer, broker: Broker) -> AsyncIterator[Find
         yield replace(from_driver(f"consumer {consumer.name}", one), consumer=consumer.name)
 
 
+def _fix_outage(reason: str) -> str:
+    if "is locked" in reason:
+        return "end the transaction of the program that holds the lock"
+    action = "allow writes in" if "read-only" in reason else "start"
+    return f"{action} the database of its `begin`, or correct the URL there"
+
+
 async def database_mismatch(consumer: Consumer) -> Finding | None:
     """Report a consumer whose transactions are not in the database of its store."""
     about = f"consumer {consumer.name}"
@@ -162,7 +168,7 @@ async def database_mismatch(consumer: Consumer) -> Finding | None:
         if not await uses_other_database(consumer):
             return None
     except StoreUnavailable as error:
-        fix = _FIX_DISK if disk_full(error) else _FIX_OUTAGE
+        fix = _FIX_DISK if disk_full(error) else _fix_outage(error.reason)
         return Finding(about=about, problem=error.reason, fix=fix)
     except PostroomError as error:
         not_begun = isinstance(error.__cause__, NoTransaction)
@@ -180,8 +186,9 @@ async def missing_commit(consumer: Consumer) -> Finding | None:
         try:
             problem = await CommitCheck(consumer, executor).problem(wait_for_store=True)
         except Exception as error:  # noqa: BLE001 - any error of the user's `begin`
-            fix = _FIX_OUTAGE if outage(error) else "check the grants of the role of `begin`"
-            return Finding(about=about, problem=outage(error) or reason_without_sql(error), fix=fix)
+            reason = outage(error)
+            fix = _fix_outage(reason) if reason else "check the grants of the role of `begin`"
+            return Finding(about=about, problem=reason or reason_without_sql(error), fix=fix)
     if problem is None:
         return None
     return Finding(about=about, problem=problem.problem, fix=problem.fix)

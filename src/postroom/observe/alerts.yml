@@ -138,7 +138,7 @@ groups:
           runbook: guides/runbook.md#postroomhandlerslow
 
       - alert: PostroomConsumerStalled
-        expr: max by (outbox, consumer) (postroom_problems{code="consumer_stalled"})
+        expr: max by (outbox, consumer) (max_over_time(postroom_problems{code="consumer_stalled"}[30s]))
         for: 1m
         labels:
           severity: warning

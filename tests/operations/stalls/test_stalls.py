@@ -184,7 +184,7 @@ def execute(url, *statements):
 
 
 @asynccontextmanager
-async def invoicing(shop, **options):
+async def invoicing(shop, before="select 1", **options):
     """Run a consumer with two slots, whose handler updates the table `totals`."""
     execute(shop.store_url, "create table totals (n int)", "insert into totals values (0)")
     async with shop.deployed() as app:
@@ -192,6 +192,7 @@ async def invoicing(shop, **options):
 
         @consumer.on(f"{shop.prefix}paid", into=dict)
         def invoice(body, context):
+            context.connection.execute(text(before))
             context.connection.execute(
                 text("update totals set n = n + 1 where :card > ''"), {"card": CARD}
             )
@@ -216,7 +217,7 @@ async def test_the_warning_names_the_session_that_holds_the_lock(shop, lock):
         with session_with(url, statement) as session:
             await shop.send(app, "paid", rounds=12)
 
-            warning = await stall_of(app, lambda warning: "lock" in warning)
+            warning = await stall_of(app, lambda warning: "held by" in warning)
 
             assert f"held by session {session} (application " in warning
             assert ("application alembic" in warning) or not url.startswith("postgresql")
@@ -255,7 +256,7 @@ async def test_the_idle_transaction_is_named_and_not_the_migration_behind_it(sho
             await asyncio.sleep(0.5)
             await shop.send(app, "paid", rounds=12)
 
-            warning = await stall_of(app, lambda warning: "lock" in warning)
+            warning = await stall_of(app, lambda warning: "held by" in warning)
 
         await asyncio.to_thread(migration.join)
         await shop.handled(12)
@@ -272,7 +273,8 @@ async def test_a_table_lock_without_a_transaction_is_among_the_candidates(shop):
         with session_with(shop.store_url, lock, isolation_level="AUTOCOMMIT") as session:
             await shop.send(app, "paid", rounds=12)
 
-            warning = await stall_of(app, lambda warning: "lock" in warning)
+            await asyncio.sleep(5)  # the server's times are in whole seconds
+            warning = await stall_of(app, lambda warning: "held by" in warning)
 
         await shop.handled(12)
     assert f"session {session} (" in warning
@@ -288,7 +290,7 @@ async def test_the_lock_is_named_although_timeouts_end_each_attempt(shop):
 
             await until(lambda: _is_stored(shop, app, 1))
 
-            warning = await stall_of(app, lambda warning: "lock" in warning)
+            warning = await stall_of(app, lambda warning: "held by" in warning)
 
     assert f"held by session {session} " in warning
 
@@ -315,6 +317,45 @@ async def test_a_role_that_may_not_look_is_told_the_grant(shop):
         finally:
             execute(shop.store_url, f"revoke all on {tables} from {role}", f"drop user {role}")
     assert f"grant it {'pg_read_all_stats' if is_postgresql else 'PROCESS'}" in warning
+
+
+@pytest.mark.soak
+@on("postgresql-rabbitmq")
+@pytest.mark.usefixtures("quick")
+async def test_a_lock_for_which_no_handler_waits_is_not_called_the_cause(shop):
+    release, lock = threading.Event(), "select pg_advisory_xact_lock(1)"
+    job = threading.Thread(target=execute, args=(shop.store_url, lock))
+    async with shop.deployed() as app:
+        consumer = app.consumer("billing", concurrency=1, lease=3)
+        consumer.on(f"{shop.prefix}paid", into=dict)(lambda _: release.wait(30) and None)
+        async with shop.running(app):
+            await shop.send(app, "paid", rounds=12)
+            with session_with(shop.store_url, lock) as session:
+                job.start()
+
+                warning = await stall_of(app, lambda warning: f"session {session} " in warning)
+
+            release.set()
+    job.join()
+    assert "postroom cancel" in warning
+    assert "pg_terminate_backend" not in warning
+
+
+@pytest.mark.soak
+@on("mysql-nats", "mariadb-redis")
+@pytest.mark.usefixtures("quick")
+async def test_the_holder_is_named_although_lock_timeouts_pause_the_consumer(shop):
+    async def warning_while_paused():
+        status = await Operations(app).status()
+        return status.consumers[0].paused and warnings_of(status)
+
+    async with invoicing(shop, before="set innodb_lock_wait_timeout = 4") as app:
+        with session_with(shop.store_url, "update totals set n = 9") as session:
+            await shop.send(app, "paid", rounds=12)
+
+            (warning,) = await until(warning_while_paused)
+
+    assert f"session {session} (" in warning
 
 
 @on("postgresql-rabbitmq")

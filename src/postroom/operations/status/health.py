@@ -54,6 +54,9 @@ from postroom.store import Pause, inbox_route, route_title
 
 _NO_HANDLER = re.compile(rf"{NO_HANDLER}([^\s;]+)(?:;|$)")
 _ON_DEMAND = "if a scheduler starts the workers, set health.on_demand"
+_NO_HEARTBEAT = (
+    "its last one did not stop cleanly or cannot write to the database; if it runs, see its /ready"
+)
 _FIX_CAUSE = "fix the cause, then run"
 _PAUSE_DELAY = timedelta(minutes=1)
 """The time in which a paused consumer should have left a broker that has no delivery limit."""
@@ -426,7 +429,7 @@ def worker_notices(
     periodic |= {consumer.name for consumer in consumers if periodic_tasks(consumer)}
     expected = killed if limits.on_demand else periodic | killed
     for name in sorted(expected - served - unreadable):
-        reason = "its last one did not stop cleanly" if name in killed else "it has periodic tasks"
+        reason = _NO_HEARTBEAT if name in killed else "it has periodic tasks"
         message = f"consumer {name} has no worker, and {reason}"
         yield StatusNotice(code=ProblemCode.NO_WORKER, message=message, consumer=name)
     for inbox in status.consumers:

@@ -59,7 +59,9 @@ class Stalls:
         key = sources.postroom.name, inbox.name
         earlier = self._idle.pop(key, None)
         workers = [worker for worker in inbox.workers if worker.is_alive]
-        if not workers or inbox.paused:
+        # A lock timeout pauses the consumer, between attempts that wait for the same lock.
+        has_lock_timeout = inbox.paused and "lock" in (inbox.pause_reason or "")
+        if not workers or (inbox.paused and not has_lock_timeout):
             return None
         queues = _queues_of(inbox.name, status, sources.postroom.name)
         waiting = _waiting(inbox, queues)
@@ -89,12 +91,17 @@ class Stalls:
         is_failing = finished_at > succeeded_at and status.at - succeeded_at >= STALLED_AFTER
         is_full = len(inbox.attempts) >= sum(worker.concurrency for worker in workers)
         is_hidden = bool(queues and starts) and is_overdue and is_full
-        if is_failing and inbox.attempts and (waiting or inbox.counts[State.WAITING]):
+        is_stalled &= not inbox.paused
+        if (
+            is_failing
+            and inbox.attempts
+            and (waiting or inbox.counts[State.WAITING] or inbox.paused)
+        ):
             since = since if is_stalled else succeeded_at
         elif not (is_stalled or is_hidden):
             return None
         locks = await _lock_holders(inbox, sources, status.at - min([since, *starts]))
-        if not (is_stalled or locks.holders):
+        if not (is_stalled or locks.is_cause):
             return None
         return _stall_finding(inbox, status.at - since, waiting, locks, sources)
 
@@ -169,8 +176,8 @@ def _stall_finding(
     if waiting:
         problem += f", and {counted(waiting, 'message')} {'wait' if waiting > 1 else 'waits'}"
     command: tuple[str, ...] = ()
-    if locks.holders:
-        sessions = (" and " if locks.is_exact else " or ").join(map(_session, locks.holders))
+    sessions = (" and " if locks.is_exact else " or ").join(map(_session, locks.holders))
+    if locks.is_cause:
         held = "held" if locks.is_exact else "probably held"
         problem += f". {_LOCK_WAITS} that is {held} by {sessions}"
         fix = (
@@ -188,6 +195,8 @@ def _stall_finding(
     else:
         problem += ". No handler has started"
         fix = "see its workers' logs, check that their pools have free connections, or restart them"
+    if locks.holders and not locks.is_cause:
+        problem += f". If handlers open connections of their own, {sessions} may block those"
     if locks.missing_grant:
         hidden = "the session's age" if locks.holders else "whether it waits for a lock"
         problem += f". This role may not see {hidden}: grant it {locks.missing_grant}"

@@ -266,11 +266,15 @@ select pg_notify(:channel, :payload);
 
 -- name: lock-holders
 -- The ends of the chains of waits: a migration may itself wait for an idle transaction.
+-- A handler's transaction has written to the inbox.
 -- Another role's times are null without pg_read_all_stats.
 with recursive chain (pid) as (
     select pid from pg_locks join pg_stat_activity using (pid)
     where datname = current_database() and not granted and statement_timestamp() - waitstart
         between interval '2 s' and interval '1 s' * cast(:seconds as integer)
+        and (not cast(:only_handlers as boolean) or pid in (
+            select pid from pg_locks where relation = cast('postroom_inbox' as regclass)
+        ))
     union
     select unnest(pg_blocking_pids(pid)) from chain
 )

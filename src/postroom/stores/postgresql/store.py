@@ -7,6 +7,7 @@ from copy import copy
 from dataclasses import replace
 from datetime import datetime, timedelta
 from functools import partial
+from operator import methodcaller
 from typing import Any, TypeVar
 from urllib.parse import quote, urlencode
 
@@ -247,7 +248,10 @@ class PostgresqlStore(ServerStore):
     async def lock_holders(self, *, within: timedelta) -> LockHolders:
         """Return who blocks the waits that began in this time and have lasted for a few seconds."""
         seconds = min(int(within.total_seconds()), 2**31 - 1)
-        rows = await self._database.read(lambda tx: tx.rows("lock-holders", seconds=seconds))
+        for only_handlers in (True, False):
+            values = {"seconds": seconds, "only_handlers": only_handlers}
+            if rows := await self._database.read(methodcaller("rows", "lock-holders", **values)):
+                break
         holders = [
             LockHolder(
                 session=pid,
@@ -259,7 +263,11 @@ class PostgresqlStore(ServerStore):
             for pid, user, application, age in rows
         ]
         is_hidden = any(holder.seconds is None for holder in holders)
-        return LockHolders(holders=holders, missing_grant="pg_read_all_stats" if is_hidden else "")
+        return LockHolders(
+            holders=holders,
+            blocks_handlers=only_handlers,
+            missing_grant="pg_read_all_stats" if is_hidden else "",
+        )
 
     # External routes
 
