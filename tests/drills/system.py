@@ -141,7 +141,8 @@ class System(ExitStack):
         """Return a server that is not started; on disk, because one drill writes 1 GiB of log."""
         home = Path(tempfile.mkdtemp(prefix="postroom-drill-", dir="/var/tmp"))
         self.callback(shutil.rmtree, home, ignore_errors=True)
-        settings = {"wal_level": "logical", "fsync": "off"}
+        # Without a timeout, a connector that hangs stays connected however long its drill takes.
+        settings = {"wal_level": "logical", "fsync": "off", "wal_sender_timeout": "0"}
         return self._own(postgresql, "PostgreSQL", home=home, settings=settings)
 
     def _broker(self):
