@@ -233,7 +233,7 @@ DRILLS = [
     Drill(
         "PostroomConsumerStalled",
         "one message keeps pausing",
-        incident=[do.fault("unavailable", "a"), do.put()],
+        incident=[do.fault("unavailable", "a"), do.put(), do.status_shows("is stalled"), do.put()],
         codes=["consumer_stalled"],
         finding=r"billing is stalled: message \S+ has paused it \d+ times",
         remedy=[

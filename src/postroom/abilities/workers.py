@@ -68,6 +68,8 @@ class PausingMessage:
     key: str | None
     error: str
     pauses: int
+    others_succeed: bool
+    """Whether the worker has handled another message between its pauses."""
     first_at: datetime
     last_at: datetime
 

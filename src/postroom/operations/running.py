@@ -64,7 +64,10 @@ def pausing_messages(workers: Sequence[Worker]) -> list[PausingMessage]:
         earlier = by_id.get(message.message_id, replace(message, pauses=0))
         first_at = min(earlier.first_at, message.first_at)
         pauses = earlier.pauses + message.pauses
-        by_id[message.message_id] = replace(message, pauses=pauses, first_at=first_at)
+        others_succeed = earlier.others_succeed or message.others_succeed
+        by_id[message.message_id] = replace(
+            message, pauses=pauses, first_at=first_at, others_succeed=others_succeed
+        )
     repeated = [
         message
         for message in by_id.values()

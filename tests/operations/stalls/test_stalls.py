@@ -37,7 +37,7 @@ _SENT = Query(states=[State.SENT])
 
 
 def warnings_of(status):
-    return [notice.message for notice in status.warnings if notice.code == "consumer_stalled"]
+    return [notice.message for notice in status.warnings if " is stalled: " in notice.message]
 
 
 async def stall_of(app, condition=bool):
@@ -396,6 +396,7 @@ async def test_a_message_that_keeps_pausing_its_consumer_is_named(shop, mode):
             assert f"message {first} has paused it" in warning
             assert "on_paid raises TimeoutError: customer 7" in warning
             assert f"postroom cancel --from billing {first}" in warning
+            assert await _codes(app) == ["consumer_paused"]
             timeline = await operations.timeline(first)
             assert "TimeoutError: customer 7" in timeline.waits[0].text
             if mode == "store-first":
@@ -404,7 +405,7 @@ async def test_a_message_that_keeps_pausing_its_consumer_is_named(shop, mode):
                 assert (await operations.timeline(second)).waits[0].head_id == first
                 await shop.send(app, "paid")
                 await shop.handled(1)
-                assert warnings_of(await operations.status())
+                await until(lambda: _has_code(app, "consumer_stalled"))
             console = console_of(app, redact_error=lambda *_: "hidden")
             async with visiting(console) as visitor:
                 pages = [await visitor.get("/"), await visitor.get("/message", id=first)]
@@ -428,6 +429,14 @@ async def test_an_outage_in_which_every_message_pauses_names_none(shop):
             await until(lambda: _is_paused(app))
 
             assert warnings_of(await Operations(app).status()) == []
+
+
+async def _codes(app):
+    return [notice.code for notice in (await Operations(app).status()).warnings]
+
+
+async def _has_code(app, code):
+    return code in await _codes(app)
 
 
 async def _is_paused(app):

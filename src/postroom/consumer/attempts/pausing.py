@@ -77,6 +77,7 @@ class PausingMessages:
             key=pauses.key,
             error=pauses.error,
             pauses=pauses.count,
+            others_succeed=pauses.others_succeed,
             first_at=moment(pauses.first_at),
             last_at=moment(pauses.last_at),
         )

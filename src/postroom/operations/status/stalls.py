@@ -225,7 +225,10 @@ def _pausing_findings(
             "is retried, or make it a dead letter"
         )
         command = _cancel(inbox, message.message_id, sources)
-        yield replace(_warning(inbox, problem, fix, command, sources), quoted=message.error)
+        finding = replace(_warning(inbox, problem, fix, command, sources), quoted=message.error)
+        # Without another success, it may be an outage, which must not fire a second alert.
+        code = finding.code if message.others_succeed else ProblemCode.CONSUMER_PAUSED
+        yield replace(finding, code=code)
 
 
 def _cancel(inbox: ConsumerStatus, message_id: str, sources: Sources) -> tuple[str, ...]:
