@@ -175,10 +175,12 @@ def test_a_handler_that_fails_again_is_a_problem_before_its_message_is_dead(shop
     shop.keep(Kept("billing", shop.order(2), again, attempts=2))
     shop.lease("consumer", {"inbox:billing": True})
 
-    assert shop.cli("status", "--json").json["problems"] == [
+    (problem,) = shop.cli("status", "--json").json["problems"]
+
+    assert problem == (
         "consumer billing: messages wait, because ValueError: again "
         "(fix the cause, then run: postroom retry --from billing)"
-    ]
+    )
 
 
 def test_until_empty_does_not_ask_relays_for_stored_messages(shop: Shop) -> None:
