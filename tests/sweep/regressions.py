@@ -190,7 +190,7 @@ def a_consumer_that_restarts_within_its_process_obeys_a_pause_until_the_resume()
 def the_skip_of_a_tick_is_not_the_commit_of_its_call_that_a_failover_has_lost():
     """Reduced from seed 900077. The failover also undoes the move of the tick's lane."""
     tasks = TaskPlan(3, None, ticks=range(1, 4), missed="latest", tick_behaviour="works")
-    steps = [Step(1.38, "fail_over", {"seconds": 4.1}), put(5.5, consumer=TASKS)]
+    steps = [Step(1, "fail_over", {"seconds": 4.1}), put(5.5, consumer=TASKS)]
     journal = play([consumer(TASKS)], steps, processes=2, lanes=8, tasks=tasks)
     first_skipped, _, _, skipped_at = journal.skips[0]
     assert first_skipped == 1, journal.skips

@@ -210,10 +210,11 @@ async def unfinished_takeovers(
     stores: Iterable[Store], consumers: Sequence[Consumer], application: Sequence[Consumer]
 ) -> list[Takeover]:
     """Return the takeovers by these consumers that no move has completed. Raises StoreError."""
-    workers = {store: await Abilities(store).workers() for store in stores}
-    homes = {worker.consumer: store for store, own in workers.items() for worker in own}
+    # A store need not be hashable.
+    workers = [(store, await Abilities(store).workers()) for store in stores]
+    homes = {worker.consumer: store for store, own in workers for worker in own}
     names = {consumer.name for consumer in consumers}
-    everyone = [worker for own in workers.values() for worker in own]
+    everyone = [worker for _, own in workers for worker in own]
     unfinished = []
     for takeover in takeovers(everyone, consumers, application):
         if takeover.new not in names:

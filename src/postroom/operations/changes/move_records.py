@@ -92,7 +92,7 @@ class RecordMove:
     async def copy_ids(self, total: int) -> None:
         """Copy the handled ids, except those whose row shows a type that does not move."""
         old, new = self._old, self._new
-        stores = {home.store for home in (self._plan.sources.main, old.database, new.database)}
+        stores = [home.store for home in {self._plan.sources.main, old.database, new.database}]
         tables = [store.consumer_tables() for store in stores if isinstance(store, MovesConsumers)]
         read = partial(old.tables.inbox_rows, old.name, limit=_IDS_PER_TRANSACTION)
         until, last, done = to_micros(self._plan.ids_until), None, 0
