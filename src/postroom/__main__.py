@@ -7,6 +7,8 @@ import sys
 from collections.abc import Callable
 from pathlib import Path
 
+from postroom.cli.reaper import exit_at_sigterm_if_init
+
 # ruff: noqa: PLC0415 - the command line is slow to import
 
 _WORKER_COMMANDS = ("run", "relay", "consume")
@@ -14,6 +16,7 @@ _WORKER_COMMANDS = ("run", "relay", "consume")
 
 def run() -> None:
     """Run the command line; Ctrl-C during imports exits without a traceback."""
+    exit_at_sigterm_if_init()
     for name in ("stdout", "stderr"):
         if getattr(sys, name) is None:  # closed by the parent process
             setattr(sys, name, Path(os.devnull).open("w"))  # noqa: SIM115 - open until exit

@@ -120,3 +120,26 @@ def test_as_pid_1_it_reaps_orphans_and_keeps_signals_and_exit_codes(put, options
         assert process.returncode == 0
 
     assert subprocess.call([*AS_INIT, *POSTROOM, "run", "--unknown"]) == 2
+
+
+SLOW_IMPORT = """
+import time
+
+print("importing", flush=True)
+time.sleep(3600)
+"""
+
+
+@pytest.mark.parametrize("command", ["run", "monitor", "console", "status"])
+@pytest.mark.parametrize("module", ["typer", "jobs"], ids=["command line", "application"])
+def test_as_pid_1_it_ends_at_a_sigterm_during_imports(empty_shop, module, command):
+    if not shutil.which("unshare") or subprocess.call([*AS_INIT, "true"]):
+        missing("unshare with PID namespaces")
+    (empty_shop.path / f"{module}.py").write_text(SLOW_IMPORT)
+
+    with started(*AS_INIT, *POSTROOM, command) as process:
+        assert process.stdout.readline() == "importing\n"
+        process.children()[0].send_signal(signal.SIGTERM)
+        process.communicate(timeout=20)
+
+        assert process.returncode == 128 + signal.SIGTERM

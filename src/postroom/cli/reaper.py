@@ -11,6 +11,17 @@ import sys
 _COMMANDS = {"run", "dev", "consume", "relay"}
 
 
+def exit_at_sigterm_if_init() -> None:
+    """As PID 1, end at SIGTERM as other processes do, until a command installs its own handler."""
+    if os.getpid() == 1:  # the kernel drops its signals that have no handler
+        signal.signal(signal.SIGTERM, exit_at_once)
+
+
+def exit_at_once(number: int, _frame: object) -> None:
+    """Stand in for a signal's default action."""
+    os._exit(128 + number)
+
+
 def become_reaper_if_init(command: str | None) -> None:
     """Replace this process if it is PID 1, and was started for a command that runs user code."""
     if os.getpid() != 1 or command not in _COMMANDS or command not in sys.orig_argv:

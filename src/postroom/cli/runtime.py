@@ -42,6 +42,7 @@ from postroom.cli.confirmation import confirm
 from postroom.cli.exit_codes import CommandFailed, InvalidUsage, exit_code_for
 from postroom.cli.loader import add_working_directory, load_consumer
 from postroom.cli.output import eprint
+from postroom.cli.reaper import exit_at_once
 from postroom.consumer import Consumer
 from postroom.drivers import MEMORY, file_of, scheme_of
 from postroom.errors import SchemaMismatch, SettingsError
@@ -467,7 +468,7 @@ class _Interruption:
         self._task = asyncio.current_task()
         if threading.current_thread() is threading.main_thread():
             for kind in _TERMINATING:
-                if signal.getsignal(kind) is signal.SIG_DFL:  # `nohup` ignores SIGHUP
+                if signal.getsignal(kind) in (signal.SIG_DFL, exit_at_once):  # nohup ignores SIGHUP
                     signals.install(kind, self)
         try:
             return await work
