@@ -14,7 +14,8 @@ x-billing-environment: &billing-environment
   PAYMENTS_URL: http://payments:8000
 
 x-image: &image
-  build: {context: ../.., dockerfile: examples/two_services/Dockerfile}
+  build: .
+  init: true  # as PID 1, a program misses a SIGTERM that comes before it has installed a handler
 
 x-process: &process
   <<: *image

@@ -18,10 +18,21 @@ from tests.support.manual import blocks, environment, matches, refused, run_cons
 from tests.support.servers import missing
 
 README = "examples/two_services/README.md"
+ARCHIVE = "postroom.tar.gz"
 GUIDE = "docs/guides/servers.md"
 ADDRESSES = {"shop-db:5432": 1, "billing-db:5432": 2, "rabbitmq:5672": 3, "payments:8000": 4}
 HOST = compose.Host(ADDRESSES, alerts=Path("/alerts"))
 BUILT = [*compose.JOBS, *compose.PROCESSES]
+
+
+def block_with(text):
+    """Return the first block of the README that contains the text."""
+    return next(block.text for block in blocks(README) if text in block.text)
+
+
+def copy_of_example(folder):
+    installed = shutil.ignore_patterns(".venv", ARCHIVE)
+    return shutil.copytree(compose.EXAMPLE, folder / "example", ignore=installed)
 
 
 def test_make_example_starts_every_service():
@@ -47,7 +58,7 @@ def test_a_service_differs_from_its_container_only_in_addresses(name):
     # Any other key, such as `entrypoint` or `env_file`, would apply only to the container.
     assert service.keys() <= {
         *("build", "command", "environment", "healthcheck", "deploy", "ports", "volumes"),
-        *("depends_on", "restart", "stop_grace_period"),
+        *("depends_on", "restart", "stop_grace_period", "init"),
     }
 
 
@@ -57,6 +68,32 @@ def test_the_image_sets_no_variable_that_make_example_lacks():
     assert re.findall(r"^(?:ENV|ENTRYPOINT) (.+)$", dockerfile, re.MULTILINE) == [
         f"{name}={value}" for name, value in compose.IMAGE_VARIABLES.items()
     ]
+
+
+@pytest.mark.parametrize("name", BUILT)
+def test_a_service_is_built_from_the_folder_and_is_not_pid_1(name):
+    service = compose.SERVICES[name]
+
+    assert (service["build"], service["init"]) == (".", True)
+
+
+def test_the_image_copies_only_files_of_the_folder():
+    dockerfile = (compose.EXAMPLE / "Dockerfile").read_text()
+    sources = " ".join(re.findall(r"^COPY (.+) \S+$", dockerfile, re.MULTILINE)).split()
+
+    absent = {source for source in sources if not (compose.EXAMPLE / source).exists()}
+
+    assert ARCHIVE in sources
+    assert absent <= {ARCHIVE}
+
+
+def test_the_requirements_take_postroom_from_the_archive():
+    lines = (compose.EXAMPLE / "requirements.txt").read_text().splitlines()
+
+    names = [line.partition("[")[0] for line in lines if not line.startswith("#")]
+
+    assert [name for name in names if "postroom" in name] == [f"./{ARCHIVE}"]
+    assert "pytest" in names
 
 
 def test_the_commands_of_the_services_exist():
@@ -119,10 +156,22 @@ def test_prometheus_accepts_its_configuration(tmp_path):
 
 @pytest.mark.soak
 def test_the_tests_of_the_example_pass(tmp_path, monkeypatch):
-    *_, tests = blocks(README)
     monkeypatch.setenv("PYTEST_DISABLE_PLUGIN_AUTOLOAD", "1")
 
-    run_console(tests.text, shutil.copytree(compose.EXAMPLE, tmp_path / "example"))
+    run_console(block_with("-m pytest"), copy_of_example(tmp_path))
+
+
+@pytest.mark.soak
+@pytest.mark.slow
+@pytest.mark.timeout(600)
+def test_a_copy_installs_its_requirements_and_passes_its_tests(tmp_path):
+    install = block_with("pip install").replace("~/postroom", shlex.quote(str(compose.ROOT)))
+    script = f"{install}python -m pytest -q"
+    options = {"cwd": copy_of_example(tmp_path), "env": environment(), "text": True}
+
+    printed = subprocess.check_output(["/bin/sh", "-ec", script], **options)
+
+    assert re.search(r"\b\d+ passed", printed)
 
 
 @pytest.mark.soak
@@ -146,8 +195,8 @@ def test_make_example_and_the_commands_of_the_readme(tmp_path):
             assert matches(shown, printed), printed
             shop = re.search(r"(http://\S+)/docs", printed)[1]
             payments = re.search(r"(http://\S+)/charges", printed)[1]
-            _, order, failure, _ = blocks(README)
-            text = (order.text + failure.text).replace("http://127.0.0.1:8000", shop)
+            text = block_with("/orders/42 --json") + block_with("/orders/43 --json")
+            text = text.replace("http://127.0.0.1:8000", shop)
             text = text.replace("http://127.0.0.1:8001", payments)
             text = text.replace("$ postroom", f"$ . {tmp_path}/billing-worker.env && postroom")
             # A busy machine needs longer than a reader's.
