@@ -1,10 +1,11 @@
 """Read the outbox and run handlers in Django's test cases, on the test's own connection."""
 
 import asyncio
+import warnings
 from collections.abc import AsyncIterator, Iterable, Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, asynccontextmanager, contextmanager
-from dataclasses import fields, replace
+from dataclasses import dataclass, field, fields, replace
 from datetime import UTC, datetime
 from typing import Any, TypeVar, overload
 from unittest.mock import patch
@@ -21,13 +22,14 @@ from postroom.consumer import Consumer, ParkGaps, Result
 from postroom.consumer.options import ConsumerOptions
 from postroom.errors import SettingsError
 from postroom.events import DeadLettered, Event, HandlerFailed
+from postroom.integrations.django.conf import databases
 from postroom.integrations.django.consumer import DjangoConsumer
 from postroom.integrations.django.declared_tasks import declared_consumers
 from postroom.integrations.django.isolation import may_connect
 from postroom.integrations.django.outbox import get_postroom, open_blocks
 from postroom.integrations.django.tables import delete_entry, end_debounce, outbox_entries
 from postroom.integrations.django.task_consumers import backend_consumers
-from postroom.message import Message, message_type
+from postroom.message import Entry, Message, message_type
 from postroom.outbox import put_count
 from postroom.route import DEFAULT_BROKER, Routes
 from postroom.store import inbox_route
@@ -76,6 +78,12 @@ def deliver(consumer: DjangoConsumer, *events: object) -> list[Result]:
     Returns the results; passing a `Message` twice makes a duplicate. If a handler fails, its writes
     are rolled back and its exception is raised.
     """
+    return _deliver(consumer, events)
+
+
+def _deliver(
+    consumer: DjangoConsumer, events: Iterable[object], *, immediate: bool = False
+) -> list[Result]:
     results: list[Result] = []
     errors: list[BaseException] = []
 
@@ -83,7 +91,7 @@ def deliver(consumer: DjangoConsumer, *events: object) -> list[Result]:
         if isinstance(event, HandlerFailed | DeadLettered) and event.exception is not None:
             errors.append(event.exception)
 
-    with _on_test_connections(consumer) as shared:
+    with _on_test_connections(consumer, immediate=immediate) as shared:
         local = shared.within(observers=[observe])
         for event in events:
             results += asyncio.run(delivering.deliver(local, event))
@@ -92,19 +100,32 @@ def deliver(consumer: DjangoConsumer, *events: object) -> list[Result]:
     return results
 
 
-def drain(*consumers: DjangoConsumer, scheduled: bool = False) -> int:
+def drain(*consumers: DjangoConsumer, scheduled: bool = False, published: bool = False) -> int:
     """Run the tasks, and the messages stored for these consumers; return how many ran.
 
     That includes those that they put. Each runs in the test's transaction and then leaves the
     outbox; an exception is raised, and the next `drain` retries it. With `scheduled`, messages run
-    even if their time has not come.
+    even if their time has not come. With `published`, the consumers also get the messages that a
+    broker would deliver to them, which stay in the outbox for other consumers.
     """
     __tracebackhide__ = True
-    return _drain(consumers, scheduled=scheduled, failed=set())
+    count = _drain(consumers, _Progress(), scheduled=scheduled, published=published)
+    if not published:
+        _warn_of_published(consumers)
+    return count
 
 
-def _drain(consumers: Sequence[DjangoConsumer], *, scheduled: bool, failed: set[str]) -> int:
-    """Skip the ids in `failed`, and add that of a message that raises."""
+@dataclass(frozen=True, slots=True)
+class _Progress:
+    failed: set[str] = field(default_factory=set)
+    """The ids of messages that have raised, which are skipped."""
+    delivered: set[tuple[str, str]] = field(default_factory=set)
+    """The id of each published message that has run, with its consumer's name."""
+
+
+def _drain(
+    consumers: Sequence[DjangoConsumer], progress: _Progress, *, scheduled: bool, published: bool
+) -> int:
     __tracebackhide__ = True
     if not all(isinstance(consumer, DjangoConsumer) for consumer in consumers):
         raise SettingsError("drain() takes only DjangoConsumers: drain(billing)")
@@ -113,38 +134,79 @@ def _drain(consumers: Sequence[DjangoConsumer], *, scheduled: bool, failed: set[
         for consumer in (*backend_consumers(), *declared_consumers(), *consumers)
         if isinstance(consumer, DjangoConsumer)
     }
+    aliases = [*(alias for alias, _ in by_inbox), *(databases() if published else ())]
     count = 0
     for _ in range(_MAX_ROUNDS):
         before = count
-        for alias in dict.fromkeys(alias for alias, _ in by_inbox):
+        for alias in dict.fromkeys(aliases):
             now = datetime.now(UTC)
             entries = outbox_entries(alias) if may_connect(alias) else []
-            for entry in delivering.runnable(entries, now, failed):
+            for entry in delivering.runnable(entries, now, progress.failed):
                 consumer = by_inbox.get((alias, entry.route))
                 # A handler of this round may cancel a scheduled message.
                 is_due = (entry.due_at or now) <= now or (scheduled and count == before)
                 if consumer is not None and is_due:
                     if debounce_name(entry.message.id, entry.message.headers):
                         end_debounce(alias, entry.seq)
-                    failed.add(entry.message.id)
+                    progress.failed.add(entry.message.id)
                     deliver(consumer, entry.message)
-                    failed.discard(entry.message.id)
+                    progress.failed.discard(entry.message.id)
                     delete_entry(alias, entry.seq)
                     count += 1
+                elif published and is_due:
+                    for subscriber in _subscribers(consumers, alias, entry):
+                        count += _deliver_published(subscriber, entry.message, progress)
         if count == before:
             return count
     raise AssertionError(f"handlers still put messages after {_MAX_ROUNDS} rounds")
 
 
+def _subscribers(
+    consumers: Sequence[DjangoConsumer], alias: str, entry: Entry
+) -> list[DjangoConsumer]:
+    """Return the consumers that would get the row's message from a broker, and only from there."""
+    return [
+        consumer
+        for route in get_postroom(alias).routes
+        if route.name == entry.route
+        for consumer in consumers
+        if consumer.broker == route.broker and consumer.name not in route.consumers
+        if consumer.subscribes_to(entry.message.topic)
+    ]
+
+
+def _deliver_published(consumer: DjangoConsumer, message: Message, progress: _Progress) -> int:
+    """Return 1, or 0 if the consumer has handled the message before."""
+    __tracebackhide__ = True
+    if (message.id, consumer.name) in progress.delivered:
+        return 0
+    progress.failed.add(message.id)
+    results = _deliver(consumer, [message], immediate=True)
+    progress.failed.discard(message.id)
+    progress.delivered.add((message.id, consumer.name))
+    return 0 if results == [Result.DUPLICATE] else 1
+
+
+def _warn_of_published(consumers: Sequence[DjangoConsumer]) -> None:
+    """Warn if a message waits for a consumer that no local route names, which ran nothing."""
+    for consumer in consumers:
+        alias = consumer.using
+        is_local = any(consumer.name in route.consumers for route in get_postroom(alias).routes)
+        entries = outbox_entries(alias) if not is_local and may_connect(alias) else []
+        if any(_subscribers([consumer], alias, entry) for entry in entries):
+            problem = f"drain() did not run the messages that {consumer.name} gets from a broker"
+            warnings.warn(f"{problem}; pass published=True", RuntimeWarning, stacklevel=3)
+
+
 @contextmanager
-def eager(*consumers: DjangoConsumer) -> Iterator[None]:
+def eager(*consumers: DjangoConsumer, published: bool = False) -> Iterator[None]:
     """Call `drain` whenever an outermost atomic block has put something and has committed.
 
     The blocks in which a `TestCase` runs do not count. A task that is deferred outside any block
     runs at once.
     """
     leave = Atomic.__exit__
-    failed: set[str] = set()
+    progress = _Progress()
     drained_at, is_draining = put_count(None), False
 
     def leave_and_drain(block: Atomic, kind: Any, error: Any, traceback: Any) -> None:
@@ -158,7 +220,7 @@ def eager(*consumers: DjangoConsumer) -> Iterator[None]:
         try:
             for _ in range(_MAX_ROUNDS):  # a commit hook may put again
                 with _running_commit_hooks():
-                    if not _drain(consumers, scheduled=False, failed=failed):
+                    if not _drain(consumers, progress, scheduled=False, published=published):
                         return
             raise AssertionError(f"commit hooks still put messages after {_MAX_ROUNDS} rounds")
         finally:
@@ -199,7 +261,10 @@ def check_handler(
 
 
 @contextmanager
-def _on_test_connections(consumer: DjangoConsumer) -> Iterator[Consumer]:
+def _on_test_connections(
+    consumer: DjangoConsumer, *, immediate: bool = False
+) -> Iterator[Consumer]:
+    """With `immediate`, no delivery or failure is stored, which would make a second copy."""
     shared = connections.all()
 
     def share() -> None:
@@ -240,7 +305,11 @@ def _on_test_connections(consumer: DjangoConsumer) -> Iterator[Consumer]:
     options = {one.name: getattr(consumer, one.name) for one in fields(ConsumerOptions)}
     options["routes"] = consumer.routes or postroom.routes
     options["begin"] = with_call_scope(begin, call_sessions)
-    local = Consumer(**_ignoring_stored_rows(options))
+    if immediate:
+        options["mode"] = "direct" if isinstance(consumer.versions, ParkGaps) else "broker"
+        local: Consumer = delivering.ImmediateConsumer(**options | {"broker": DEFAULT_BROKER})
+    else:
+        local = Consumer(**_ignoring_stored_rows(options))
     for connection in shared:
         connection.inc_thread_sharing()
     try:

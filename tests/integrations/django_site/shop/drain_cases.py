@@ -1,12 +1,15 @@
 """`drain` under `TestCase`; run by Django's test runner."""
 
+import warnings
+from datetime import UTC, datetime, timedelta
+
 import pytest
 from django.db import IntegrityError, transaction
 from django.test import TestCase, override_settings
 
 from postroom.errors import SettingsError
-from postroom.integrations.django import put, task
-from postroom.integrations.django.testing import drain, outbox_events, outbox_messages
+from postroom.integrations.django import DjangoConsumer, put, task
+from postroom.integrations.django.testing import drain, eager, outbox_events, outbox_messages
 from shop.billing import Billed, Placed, billing
 from shop.models import Invoice
 
@@ -22,6 +25,25 @@ def bill(order: str):
 @task(transaction=False)
 def copy_invoice(order: str):
     Invoice.objects.create(order=f"copy of {Invoice.objects.get(order=order).order}")
+
+
+mail = DjangoConsumer("mail", mode="store-first", on_dead="park")
+search = DjangoConsumer("search")
+
+
+@mail.on(Billed)
+def send_invoice(event):
+    Invoice.objects.create(order=f"mail of {event.order}")
+
+
+@search.on(Placed, inbox=False)
+def index(event):
+    Invoice.objects.get_or_create(order=f"index of {event.order}")
+
+
+def place(order, **options):
+    with transaction.atomic():
+        put(Placed(order), **options)
 
 
 def invoices():
@@ -58,3 +80,66 @@ class DrainTests(TestCase):
         assert (invoices(), outbox_events(Billed)) == (["1"], [Billed("1")])
         with pytest.raises(SettingsError, match="only DjangoConsumers"):
             drain("billing")
+
+
+class PublishedTests(TestCase):
+    def test_a_chain_of_consumers_runs_once(self):
+        place("1")
+
+        assert drain(billing, mail, published=True) == 2
+        assert drain(billing, mail, published=True) == 0
+        assert invoices() == ["1", "mail of 1"]
+
+    def test_a_message_stays_for_other_consumers_and_for_assertions(self):
+        place("1")
+
+        assert (drain(billing, published=True), drain(search, published=True)) == (1, 1)
+        assert (invoices(), outbox_events(Placed)) == (["1", "index of 1"], [Placed("1")])
+
+    def test_another_topic_and_a_later_time_are_left_out(self):
+        place("1", topic="elsewhere")
+        place("2", deliver_at=datetime.now(UTC) + timedelta(hours=1))
+
+        assert drain(billing, published=True) == 0
+        assert (drain(billing, published=True, scheduled=True), invoices()) == (1, ["2"])
+
+    def test_a_failure_is_raised_and_retried(self):
+        existing = Invoice.objects.create(order="1")
+        place("1")
+
+        with pytest.raises(IntegrityError):
+            drain(billing, published=True)
+        existing.delete()
+
+        assert (drain(billing, published=True), invoices()) == (1, ["1"])
+        assert drain(billing, published=True, scheduled=True) == 0
+
+    @override_settings(POSTROOM={"routes": [{**ROUTES[0], "publish": True}, {}]})
+    def test_a_message_that_is_stored_and_published_runs_once_for_each(self):
+        place("1")
+
+        assert drain(billing, search, published=True) == 2
+        assert invoices() == ["1", "index of 1"]
+
+    def test_eager_runs_each_message_once(self):
+        with eager(billing, search, published=True):
+            place("1")
+            place("2")
+
+        assert invoices() == ["1", "2", "index of 1", "index of 2"]
+
+    def test_without_the_option_nothing_runs_and_a_warning_names_it(self):
+        place("1")
+
+        with pytest.warns(RuntimeWarning, match="billing .* published=True") as warned:
+            count = drain(billing)
+
+        assert (count, invoices(), outbox_events(Placed)) == (0, [], [Placed("1")])
+        assert warned[0].filename == __file__
+
+    @override_settings(POSTROOM={"routes": ROUTES})
+    def test_no_warning_if_no_published_message_waits_for_the_consumers(self):
+        place("1")
+
+        with warnings.catch_warnings(action="error"):
+            assert drain(billing, search) == 1
