@@ -6,7 +6,7 @@ PostroomError
 │   ├── InvalidMessage          a field would not survive a round trip unchanged
 │   └── MessageTooLarge         over the byte limit of a message or of a call
 ├── Undecodable                 a stored or received payload cannot be decoded
-├── CodecUnavailable            a codec cannot reach its schema registry
+├── CodecUnavailable            a codec cannot reach its server, such as a schema registry
 ├── HandlerNeverEnded           the process died on every start of the handler
 ├── HandlerTimeout              the handler ran longer than its timeout
 ├── RetryAfter                  raised by a handler to delay its retry; in `postroom.retry`
@@ -95,7 +95,7 @@ class Undecodable(PostroomError):
 
 
 class CodecUnavailable(PostroomError):
-    """A codec cannot use its schema registry now: a put writes nothing, and a consumer pauses."""
+    """A codec cannot use its server now: a put writes nothing, and a consumer pauses."""
 
 
 class HandlerNeverEnded(PostroomError):

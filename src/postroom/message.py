@@ -258,10 +258,16 @@ class Codec:
     blocking: bool = False
     """Whether the functions may wait for a server. They then never run on the event loop, and a
     connection error or a timeout raises `CodecUnavailable`."""
+    decode_timeout: timedelta = timedelta(seconds=30)
+    """How long a consumer waits for a blocking codec before it pauses as in an outage."""
+    server: str = "its schema registry"
+    """What errors call the server of a blocking codec, such as `S3`."""
 
     def __post_init__(self) -> None:
         """Reject wrong types, and functions that could never be called."""
         check_fields(self, SettingsError)
+        if self.decode_timeout <= timedelta(0):
+            raise SettingsError("Codec.decode_timeout must be longer than zero")
         for name, parameters in _CODEC_PARAMETERS.items():
             function = getattr(self, name)
             if function is not None and not _is_plain_function(function, len(parameters)):

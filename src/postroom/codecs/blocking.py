@@ -3,7 +3,7 @@
 import asyncio
 import os
 import socket
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Mapping, Sequence
 from contextvars import copy_context
 from functools import cache, partial
 from http import HTTPStatus
@@ -12,10 +12,12 @@ from typing import Any, TypeVar
 
 from postroom._internal.redact import redacted
 from postroom.errors import CodecUnavailable
+from postroom.message import Codec
 from postroom.process.daemon_threads import DaemonThreads
 
 T = TypeVar("T")
-TIMEOUT_SECONDS = 30.0
+_DEFAULTS = Codec()
+TIMEOUT_SECONDS = _DEFAULTS.decode_timeout.total_seconds()
 _MAX_CAUSES = 10
 _NETWORK_ERRORS = frozenset(
     {
@@ -43,13 +45,22 @@ _CLIENT_MODULES = frozenset(
 )
 
 
-async def in_thread(work: Callable[[], T], timeout: float = TIMEOUT_SECONDS) -> T:
+async def decode_in_thread(work: Callable[[], T], codecs: Sequence[Codec]) -> T:
+    """Like `in_thread`, for work that may call any of these codecs."""
+    timeout = max(codec.decode_timeout for codec in codecs)
+    servers = " or ".join(dict.fromkeys(codec.server for codec in codecs))
+    return await in_thread(work, timeout.total_seconds(), servers)
+
+
+async def in_thread(
+    work: Callable[[], T], timeout: float = TIMEOUT_SECONDS, server: str = _DEFAULTS.server
+) -> T:
     """Return the result of the work, which sees this context. Raises CodecUnavailable."""
     future = asyncio.wrap_future(_threads(os.getpid()).submit(partial(copy_context().run, work)))
     try:
         await asyncio.wait([future], timeout=timeout)
         if not future.done():
-            raise CodecUnavailable(f"a codec has waited {timeout:g} s for its schema registry")
+            raise CodecUnavailable(f"a codec has waited {timeout:g} s for {server}")
         return future.result()
     finally:
         future.cancel()
@@ -62,7 +73,9 @@ def _threads(_pid: int) -> DaemonThreads:
 
 
 def outage_in(
-    error: BaseException | None, handled: BaseException | None = None
+    error: BaseException | None,
+    handled: BaseException | None = None,
+    server: str = _DEFAULTS.server,
 ) -> CodecUnavailable | None:
     """Return an outage if the error or one of its causes says nothing about the message.
 
@@ -76,7 +89,7 @@ def outage_in(
             return error
         if _is_outage(error):
             detail = redacted(f"{type(error).__name__}: {error}")
-            return CodecUnavailable(f"a codec cannot use its schema registry: {detail:.300}")
+            return CodecUnavailable(f"a codec cannot use {server}: {detail:.300}")
         error = error.__cause__ or error.__context__
     return None
 

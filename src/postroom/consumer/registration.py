@@ -9,7 +9,6 @@ from typing import Any
 from postroom.chain import DESTINATION
 from postroom.codecs.decoding import decode_event
 from postroom.message import FIELDS, Codec, Message, MessageType, _TimedHeaders
-from postroom.outbox import in_codec_thread
 
 Handler = Callable[[Any, Any], Any]
 DEFAULT_VERSION = "x-postroom-default-version"
@@ -46,7 +45,9 @@ class Registration:
         """Like `decode`, but a blocking codec runs in a thread."""
         if self.codec is None or not self.codec.blocking:
             return self.decode(message, max_bytes)
-        return await in_codec_thread(lambda: self.decode(message, max_bytes))
+        from postroom.codecs.blocking import decode_in_thread  # noqa: PLC0415 - few codecs block
+
+        return await decode_in_thread(lambda: self.decode(message, max_bytes), [self.codec])
 
     def decode(self, message: Message, max_bytes: int) -> object:
         """Return the event that the handler takes; raises like `Handlers.of`."""

@@ -38,7 +38,9 @@ class PayloadDecoder:
         if codec.blocking and self._outage:
             return replace(payload, decoding_error=self._outage)
         try:
-            decoded = await in_thread(lambda: _as_json(codec, message), _TIMEOUT_SECONDS)
+            decoded = await in_thread(
+                lambda: _as_json(codec, message), _TIMEOUT_SECONDS, codec.server
+            )
         except CodecUnavailable as error:
             self._outage = error.reason
             return replace(payload, decoding_error=error.reason)

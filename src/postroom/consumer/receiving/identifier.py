@@ -8,7 +8,7 @@ from typing import Protocol, TypeVar, cast
 from postroom._internal.sensitive_errors import hide_text
 from postroom.broker import Delivery, Sample, Source
 from postroom.codecs import flaw
-from postroom.codecs.blocking import in_thread, outage_in
+from postroom.codecs.blocking import decode_in_thread, outage_in
 from postroom.codecs.decoding import Body
 from postroom.codecs.errors import JSON_ERRORS
 from postroom.codecs.foreign import SERVICE_ID, sender_id
@@ -81,7 +81,8 @@ class Identifier:
         self._handlers = options.handlers
         self._policy = options.failures
         self._max_bytes = options.max_payload_bytes
-        self._may_block = any(codec.blocking for codec in self._handlers.codecs)
+        self._blocking_codecs = [codec for codec in self._handlers.codecs if codec.blocking]
+        self._may_block = bool(self._blocking_codecs)
         self._decodes_keys = any(codec.decode_key for codec in self._handlers.codecs)
         self._warn = warn
         self._unreported: deque[tuple[str, str]] = deque()
@@ -112,7 +113,7 @@ class Identifier:
         if not self._may_block:
             return work()
         try:
-            return await in_thread(work)
+            return await decode_in_thread(work, self._blocking_codecs)
         finally:
             while self._unreported:
                 self._warn(*self._unreported.popleft())
