@@ -105,6 +105,7 @@ nav:
   - Testing and extending:
       - guides/testing.md
       - guides/windows.md
+      - guides/recipes.md
       - guides/drivers.md
   - Concepts:
       - glossary.md

@@ -7,7 +7,7 @@ import pytest
 from tests.support.manual import ROOT, blocks, follow, run
 from tests.support.postgresql import database
 
-TESTED_ELSEWHERE = {"application", "django", "fastapi", "incident"}
+TESTED_ELSEWHERE = {"application", "django", "fastapi", "incident", "recipes"}
 WITHOUT_A_PROGRAM = {
     "existing-system",  # leads to three other guides
     "runbook",  # examines the program of `failures`
