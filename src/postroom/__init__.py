@@ -7,6 +7,7 @@ from postroom import _compat
 from postroom._internal.lazy import lazy_exports
 from postroom.app import Postroom
 from postroom.broker import Source
+from postroom.chain import chain_headers
 from postroom.consumer import (
     AsyncBatchContext,
     AsyncCallContext,
@@ -98,6 +99,7 @@ __all__ = [
     "SyncOutboxPort",
     "Task",
     "TenantConsumer",
+    "chain_headers",
     "message",
     "upcast",
     "worker_lifespan",

@@ -1,14 +1,16 @@
-"""Propagate causation, correlation and trace headers to the messages that a handler puts."""
+"""Propagate causation, correlation, trace and chain headers to the messages that follow."""
 
 import re
 import sys
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterator, Mapping
+from contextlib import AbstractContextManager, contextmanager, nullcontext
 from contextvars import ContextVar
 from functools import wraps
 from typing import ParamSpec, TypeVar
 
 from postroom._derived_ids import MOVED_FROM, REPROCESS, DerivedIds, current_ids
-from postroom.errors import printable
+from postroom._internal.combinations import warn_once
+from postroom.errors import InvalidMessage, printable
 from postroom.message import REPLAY, Message, is_sensitive
 
 _P = ParamSpec("_P")
@@ -25,6 +27,14 @@ POSITION = "postroom-broker-position"
 DESTINATION = "postroom-destination"
 """The existing queue or SNS topic that a message came by, if that is not its topic."""
 
+CHAIN = "x-postroom-chain"
+"""Names the message's chain headers, separated by spaces.
+
+It does not begin with `postroom-`, because older releases refuse to put a copy of such a header.
+"""
+
+Block = Mapping[str, str | None]
+"""What the open `chain_headers` blocks set; None removes a header."""
 TraceHeaders = tuple[str, str]
 """A well-formed `traceparent`, and its `tracestate` or an empty string."""
 
@@ -41,10 +51,154 @@ _TRACEPARENT = re.compile(
 )
 """W3C Trace Context, section 3.2; versions after 00 may append fields."""
 _TRACEPARENT_BYTES = len(TRACEPARENT) + 55
+_CHAIN_NAME = re.compile(r"[a-z][a-z0-9_-]{0,63}", re.ASCII | re.IGNORECASE)
+"""Names that every broker carries."""
+_OF_ONE_MESSAGE = re.compile(
+    r"((x-)?postroom|task|ce|nats|content)([-_].*)?"
+    r"|causation-id|traceparent|tracestate|debounce|event|endpoint",
+    re.IGNORECASE,
+)
+"""Headers that Postroom or a broker acts on; `endpoint`, for example, addresses a webhook."""
+_MAX_CHAIN_VALUE = 1024
+_AS_PREPARED: Block = {}
+"""In place of a block: the messages have their chain headers already."""
 
+current_block = ContextVar[Block | None]("postroom_chain_headers", default=None)
 _cause: ContextVar[Message | None] = ContextVar("postroom_cause", default=None)
 in_sensitive_batch = ContextVar("postroom_in_sensitive_batch", default=False)
 """Whether the current transaction handles a batch that has a sensitive message."""
+
+
+@contextmanager
+def chain_headers(headers: Mapping[str, str | None]) -> Iterator[None]:
+    """Add these headers to the messages that are put in the block, and to all that they cause.
+
+        with chain_headers({"tenant": "acme"}):
+            app.put(session, OrderPlaced("42"))
+
+    A value replaces that of an enclosing block or of the handled message, and None removes it.
+    Raises InvalidMessage for a reserved name, or a header that some broker could not carry.
+    """
+    if not isinstance(headers, Mapping):
+        raise InvalidMessage(f"chain_headers takes a mapping, not {type(headers).__name__}")
+    for name, text in headers.items():
+        if flaw := _flaw_of(name, text):
+            raise InvalidMessage(flaw)
+    token = current_block.set(_merged(current_block.get() or {}, headers))
+    try:
+        yield
+    finally:
+        try:
+            current_block.reset(token)
+        except ValueError:
+            raise RuntimeError(
+                "a chain_headers block ended in another task or thread than it began in, so puts "
+                "may have missed its headers; in FastAPI, make the dependency `async def`"
+            ) from None
+
+
+class _InPlaceOfBlock:
+    """A class, because each commit of a session with puts uses it."""
+
+    def __init__(self, block: Block | None) -> None:
+        self._block = block
+
+    def __enter__(self) -> None:
+        self._token = current_block.set(self._block)
+
+    def __exit__(self, *_: object) -> None:
+        current_block.reset(self._token)
+
+
+def as_prepared() -> _InPlaceOfBlock:
+    """Return a block whose puts gain no chain headers, for messages that another chain has made."""
+    return _InPlaceOfBlock(_AS_PREPARED)
+
+
+def shared_with(other: Block) -> _InPlaceOfBlock:
+    """Return a block without the headers on which the current block and the other one differ."""
+    current = current_block.get() or {}
+    shared = {name: text for name, text in current.items() if other.get(name) == text}
+    return _InPlaceOfBlock(dict.fromkeys([*current, *other]) | shared)
+
+
+def leave_block() -> None:
+    """In a new task or thread of Postroom, drop the block of the code that has started it."""
+    if current_block.get() is not None:
+        current_block.set(None)
+
+
+def outside_block() -> AbstractContextManager[None]:
+    """Like `leave_block`, in the caller's own task, which gets its block back afterwards."""
+    return nullcontext() if current_block.get() is None else _InPlaceOfBlock(None)
+
+
+def chain_headers_of(headers: Mapping[str, str]) -> dict[str, str]:
+    """Return those of a message's headers that follow its chain; any producer may have set them."""
+    names = header_of(headers, CHAIN)
+    if not names:
+        return {}
+    by_lower_name = {name.lower(): text for name, text in headers.items()}
+    found = {}
+    for name in names.split():
+        text = headers.get(name, by_lower_name.get(name.lower()))
+        if _flaw_of(name, text):
+            problem = "a message names one that is reserved or malformed, which is not passed on"
+            warn_once("chain headers", problem, f"check the {CHAIN} header of its producer")
+        elif text is not None:
+            found[name] = text
+    return found
+
+
+def _flaw_of(name: object, text: object) -> str | None:
+    """Return why this cannot be a chain header, without its value."""
+    if not (isinstance(name, str) and _CHAIN_NAME.fullmatch(name)):
+        return f"chain header {name!r:.80}: use a letter, then up to 63 letters, digits, - or _"
+    if _OF_ONE_MESSAGE.fullmatch(name):
+        return f"chain header {name}: the name is reserved; choose another"
+    if text is None:
+        return None
+    if not isinstance(text, str):
+        return f"chain header {name} must be a string or None, not {type(text).__name__}; use str"
+    if not (0 < len(text) <= _MAX_CHAIN_VALUE and text.isprintable() and text == text.strip()):
+        return (
+            f"chain header {name} must have 1 to {_MAX_CHAIN_VALUE} printable characters, without "
+            "surrounding spaces; to leave it out, pass None"
+        )
+    return None
+
+
+def _merged(earlier: Block, later: Block) -> Block:
+    """Return both, with each name once in any letter case."""
+    pairs = {name.lower(): (name, text) for name, text in [*earlier.items(), *later.items()]}
+    return dict(pairs.values())
+
+
+def _with_chain_headers(
+    message: Message, cause_headers: Mapping[str, str], block: Block | None
+) -> Message:
+    own = message.headers
+    if block is _AS_PREPARED or not isinstance(own, Mapping):
+        return message
+    if not all(isinstance(name, str) for name in own):
+        return message  # the put refuses it
+    inherited = chain_headers_of(cause_headers)
+    replaced = {CHAIN}
+    if header_of(own, CHAIN) is not None:  # they were copied from a message
+        copied = chain_headers_of(own)
+        if copied == inherited:
+            replaced.update(map(str.lower, copied))  # the cause's values give way to a block
+        inherited = copied
+    headers = {name: text for name, text in own.items() if name.lower() not in replaced}
+    names = []
+    for name, text in _merged(inherited, block or {}).items():
+        if text is not None:
+            names.append(name)
+            if header_of(headers, name.lower()) is None:
+                headers[name] = text
+    if names:
+        headers[CHAIN] = " ".join(names)
+    return message.with_headers(headers)
 
 
 def caused_by(message: Message, ids: DerivedIds | None = None) -> "_Cause":
@@ -81,17 +235,20 @@ class _Cause:
 def chained(
     message: Message, *, trace: bool = True, max_header_bytes: int = sys.maxsize
 ) -> Message:
-    """Return the message with headers that link it to the message being handled, if any.
+    """Return the message with its chain headers, and links to the message being handled, if any.
 
     The message's own headers take precedence. A causation id, relay headers and CloudEvents
     attributes that were copied from the cause do not count as its own. The cause's trace context
     is added only with `trace`, and only if it fits.
     """
     cause = _cause.get()
+    block = current_block.get()
     if cause is None or not isinstance(message.headers, Mapping):
-        return message
-    own = {name: text for name, text in message.headers.items() if name not in _LABELS}
+        return message if block is None else _with_chain_headers(message, {}, block)
     cause_headers = {name.lower(): text for name, text in cause.headers.items()}
+    if block is not None or CHAIN in cause_headers:
+        message = _with_chain_headers(message, cause.headers, block)
+    own = {name: text for name, text in message.headers.items() if name not in _LABELS}
     if own.get(CAUSATION) == cause_headers.get(CAUSATION):
         own.pop(CAUSATION, None)
     if _EVENT_ID in own and own[_EVENT_ID] == cause_headers.get(_EVENT_ID):

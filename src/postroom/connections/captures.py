@@ -6,6 +6,11 @@ from typing import Protocol
 from postroom.message import Message
 from postroom.store import Addressed
 
+SERVICE_COMMITS = (
+    "If code that you call commits, surround it and the put with "
+    "`with app.begin(session, savepoint_commits=True):`"
+)
+
 
 @dataclass(slots=True, kw_only=True, eq=False)
 class LatePut:
@@ -21,11 +26,12 @@ class LatePut:
     def describe(self) -> str:
         """Return the cause and the fix."""
         state = "is still open" if self.is_open else "ended"
+        other_fix = f". {SERVICE_COMMITS}" if self.kind == "session" else ""
         return (
             f"the put at {self.line} came after the commit, and is not sent "
             f"({', '.join(sorted(self.types))}): a {self.kind} {state} without a commit of that "
             f"put. Call put() or defer() before {self.kind}.commit(); to drop a put on purpose, "
-            f"call {self.kind}.rollback()"
+            f"call {self.kind}.rollback(){other_fix}"
         )
 
 

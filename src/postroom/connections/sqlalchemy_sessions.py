@@ -15,6 +15,7 @@ from weakref import WeakKeyDictionary, WeakSet
 from sqlalchemy import Connection, Engine, event, table, update
 from sqlalchemy.exc import UnboundExecutionError
 from sqlalchemy.orm import Session, SessionTransaction
+from sqlalchemy.util import greenlet_spawn
 
 from postroom.errors import PutRefused
 
@@ -348,6 +349,19 @@ def sync_target(target: Any) -> Any:
         target = target()
     target = getattr(target, "sync_session", target)
     return getattr(target, "sync_connection", target)
+
+
+async def collect_events(target: Any, *, awaited: bool) -> None:
+    """Let each `SessionOutbox` of a session, which is in a higher layer, collect its events now."""
+    session = sync_target(target)
+    if not isinstance(session, Session):
+        return
+    for outbox in [key for key in session.info if hasattr(key, "_collect_now")]:
+        collect = outbox._collect_now  # noqa: SLF001
+        if awaited:
+            await greenlet_spawn(collect, session)
+        else:
+            collect(session)
 
 
 def joins_connection(session: Session) -> bool:

@@ -6,6 +6,7 @@ from typing import TYPE_CHECKING
 
 from postroom._internal.lazy import delaying_forks
 from postroom.broker import Delivery, Subscriber
+from postroom.chain import outside_block
 from postroom.consumer.options import ConsumerOptions
 from postroom.consumer.result import Result
 from postroom.tracing import tracer
@@ -39,7 +40,8 @@ class Consumer(ConsumerOptions):
         Cancelling it rolls back the running handlers.
         """
         options = replace(self, mode="store-first") if self.check_stored_only() else self
-        with tracer().detached():  # the caller's span, such as a web app's startup, is unrelated
+        # The caller's span and chain, such as those of a web app's startup, are unrelated.
+        with tracer().detached(), outside_block():
             await _load_runtime()(options, stop, getattr(broker, "name", "")).run(broker)
 
     async def step(self, delivery: Delivery) -> Result:

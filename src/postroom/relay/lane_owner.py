@@ -12,6 +12,7 @@ from postroom import events
 from postroom._internal.clock import Clock, SystemClock
 from postroom._internal.tasks import cancel_until_done, task_group, timeout_after
 from postroom._observers import Observers
+from postroom.chain import outside_block
 from postroom.errors import PostroomError, StoreError, printable
 from postroom.events import Observer
 from postroom.relay.intervals import Intervals
@@ -83,8 +84,12 @@ class LaneOwner:
         """
         self._rename_if_forked()
         member = Member(self._leases, self._workers, self._intervals, self._begin)
-        # The caller's span, such as a web app's startup, is unrelated.
-        with tracer().detached(), joined(member, self._store, self._clock) as self._group:
+        # The caller's span and chain, such as those of a web app's startup, are unrelated.
+        with (
+            tracer().detached(),
+            outside_block(),
+            joined(member, self._store, self._clock) as self._group,
+        ):
             await self._run(stop)
 
     async def _run(self, stop: asyncio.Event) -> None:

@@ -1,6 +1,7 @@
 """An outbox for SQLAlchemy sessions that defers writing messages until the commit."""
 
 from collections.abc import Awaitable, Callable, Generator, Iterable, Iterator, Mapping, Sequence
+from contextlib import nullcontext
 from functools import partial
 from itertools import groupby
 from typing import Any, TypeVar, Unpack, cast, overload
@@ -11,11 +12,14 @@ from sqlalchemy.ext.asyncio import AsyncSession, async_scoped_session
 from sqlalchemy.orm import Session, SessionTransaction, scoped_session
 
 from postroom._derived_ids import require_single_cause
+from postroom._internal.combinations import warn_once
+from postroom.chain import as_prepared, shared_with
 from postroom.codecs import PutOptions
 from postroom.codecs.encoding import may_block
 from postroom.codecs.unique import Unique, options_of
 from postroom.connections import require_transaction
 from postroom.connections.await_check import must_await
+from postroom.connections.captures import SERVICE_COMMITS
 from postroom.connections.late_puts import note_put
 from postroom.connections.sqlalchemy import autoflush
 from postroom.connections.sqlalchemy_sessions import (
@@ -40,6 +44,7 @@ from postroom.outbox import (
 )
 from postroom.route import Routes
 from postroom.sessions.pending import (
+    SET_ASIDE,
     PendingMessage,
     PendingMessages,
     boundary,
@@ -50,6 +55,10 @@ from postroom.store import Writer, driver_of
 
 Bound = TypeVar("Bound", bound=Sessions)
 T = TypeVar("T")
+_OTHER_BLOCK = (
+    "its events lack headers, because they were collected outside the chain_headers block in which "
+    "it entered the session"
+)
 
 TRANSACTION_LISTENERS = {
     "after_begin": "_connected",
@@ -192,7 +201,8 @@ class SessionOutbox:
         if owner is None:
             raise NoTransaction(
                 "the session has no open transaction (it is new, committed, rolled back or "
-                "closed); add the business data first, or use `with session.begin():`"
+                "closed); add the business data first, or use `with session.begin():`. "
+                + SERVICE_COMMITS
             )
         pending = session.info.get(self)
         if pending is None:
@@ -270,7 +280,8 @@ class SessionOutbox:
         connection = self._connection(session)
         if unique.until_start:
             # Its row is its claim. Writing it early is safe: it takes its place when it is due.
-            item.is_duplicate = not outbox.put(connection, item.message, **options_of(unique))
+            with as_prepared():
+                item.is_duplicate = not outbox.put(connection, item.message, **options_of(unique))
         else:
             item.is_duplicate = not claim_for(outbox, connection, item.message, unique)
         if item.is_duplicate or unique.until_start:
@@ -344,6 +355,8 @@ class SessionOutbox:
         if savepoint is not None:
             pending.promote(savepoint)
         else:
+            if (set_aside := session.info.get(SET_ASIDE)) and self in set_aside.queues:
+                set_aside.queues[self].adopt_recorded(pending, set_aside.savepoint)
             pending.clear()
 
     def _rolled_back(self, session: Session) -> None:
@@ -390,6 +403,9 @@ class SessionOutbox:
     def _begin(self, session: Session) -> None:
         """Start with no messages, and track the objects already in the session."""
         pending = session.info[self] = PendingMessages(self)
+        self._track_known(session, pending)
+
+    def _track_known(self, session: Session, pending: PendingMessages) -> None:
         if self._collectors:
             known = [*session.identity_map.values(), *session.new]
             pending.retrack(filter(self._pulls_of, known))
@@ -406,7 +422,17 @@ class SessionOutbox:
             for pull in self._pulls_of(instance):
                 if events := tuple(pull(instance)):
                     require_single_cause()
-                    self._queue_recorded(pending, events, owner, instance)
+                    # Nothing shows in which of two blocks it has recorded them.
+                    other_block = pending.other_block_of(instance)
+                    if other_block:
+                        warn_once(type(instance).__name__, _OTHER_BLOCK, "commit in that block")
+                    with shared_with(other_block) if other_block else nullcontext():
+                        self._queue_recorded(pending, events, owner, instance)
+
+    def _collect_now(self, session: Session) -> None:
+        if self._collectors and (owner := current(session)) is not None:
+            session.flush()
+            self._pull(session, self._pending(session), owner)
 
     def _queue_recorded(
         self,
@@ -447,7 +473,8 @@ class SessionOutbox:
                     for part in _chunks(list(items), self._limits):
                         messages = [item.message for item in part]
                         options = options_of(_unclaimed(part[0]))
-                        written = outbox.put(connection, *messages, **options)
+                        with as_prepared():
+                            written = outbox.put(connection, *messages, **options)
                         for item in part:
                             item.is_duplicate = not written
                             item.written_in = current(session)

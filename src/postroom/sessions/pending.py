@@ -7,10 +7,14 @@ from typing import Any, NamedTuple
 from sqlalchemy import inspect
 from sqlalchemy.orm import InstanceState, Session, SessionTransaction
 
+from postroom.chain import Block, current_block
 from postroom.codecs.unique import Unique
 from postroom.errors import PutRefused
 from postroom.message import Message
 from postroom.outbox import SyncOutbox
+
+SET_ASIDE = "postroom.set_aside"
+"""The key in `Session.info` of a `SetAside`."""
 
 
 @dataclass(slots=True)
@@ -48,6 +52,8 @@ class PendingMessages:
         self._items: list[PendingMessage] = []
         self._undone: list[PendingMessage] = []
         self._tracked: dict[InstanceState[Any], object] = {}
+        self._blocks: dict[InstanceState[Any], Block] = {}
+        """The `chain_headers` in which a tracked object has entered the session, if any."""
         self.refusal: PutRefused | None = None
         """Why nothing can be put on the session's connection."""
         self.committing = 0
@@ -98,6 +104,13 @@ class PendingMessages:
             item.owner = outer
         self._move_rows(savepoint, outer)
 
+    def adopt_recorded(self, inner: "PendingMessages", savepoint: SessionTransaction) -> None:
+        """Take over the collected events of a commit that only has released a savepoint."""
+        for item in inner._items:  # noqa: SLF001
+            if item.source is not None:
+                item.owner = item.written_in = savepoint
+                self._items.append(item)
+
     def undo(self, transaction: SessionTransaction) -> None:
         """Withdraw the messages of a transaction or savepoint that is rolled back."""
         if not self._items:
@@ -138,8 +151,17 @@ class PendingMessages:
         """Track an object that may record events, and keep it alive until the transaction ends."""
         state = _state(instance)
         self._tracked[state] = instance
+        if block := current_block.get():
+            self._blocks[state] = block
         for item in _stash(state).pop(self._key, ()):
             self.append(PendingMessage(item.message, owner, instance, encode=item.encode))
+
+    def other_block_of(self, instance: object) -> Block | None:
+        """Return the block in which it entered the session, unless those headers still apply."""
+        block = self._blocks.get(_state(instance)) if self._blocks else None
+        if block is None or block.items() <= (current_block.get() or {}).items():
+            return None
+        return block
 
     def tracked(self, session: Session) -> Iterator[object]:
         """Yield the tracked objects that are still in the session, in the order of tracking."""
@@ -156,6 +178,14 @@ class PendingMessages:
     def retrack(self, instances: Iterable[object]) -> None:
         """Replace the tracked objects with these."""
         self._tracked = {_state(instance): instance for instance in instances}
+
+
+class SetAside(NamedTuple):
+    """The queues of the transaction around a producer's block with `savepoint_commits`."""
+
+    queues: dict[Any, PendingMessages]
+    """By their session outbox."""
+    savepoint: SessionTransaction
 
 
 def boundary(transaction: SessionTransaction | None) -> SessionTransaction:

@@ -28,7 +28,7 @@ from postroom.brokers.sqs import fields
 from postroom.brokers.sqs.client import Fields
 from postroom.brokers.sqs.fields import BINARY, NUMBER, STRING, is_allowed
 from postroom.brokers.sqs.names import FIFO, Source
-from postroom.chain import CAUSATION, CORRELATION, DESTINATION, TRACEPARENT, TRACESTATE
+from postroom.chain import CAUSATION, CHAIN, CORRELATION, DESTINATION, TRACEPARENT, TRACESTATE
 from postroom.codecs import received
 from postroom.codecs.foreign import SERVICE_ID, sender_id
 from postroom.codecs.validation import RESERVED
@@ -49,7 +49,7 @@ _ENVELOPE_BYTES = 4096
 _NUMERIC = re.compile(r"-?\d{1,19}(\.\d{1,19})?([eE][-+]?\d\d?)?", re.ASCII)
 """Numbers within the service's range and its 38 digits."""
 _CONTEXT_HEADERS = (
-    *(CORRELATION, TRACEPARENT, CAUSATION, TRACESTATE),
+    *(CHAIN, CORRELATION, TRACEPARENT, CAUSATION, TRACESTATE),
     *("ce-correlationid", "ce-traceparent", "ce-causationid", "ce-tracestate"),
 )
 """Postroom adds these by itself, so they become attributes only while there is room."""

@@ -13,7 +13,7 @@ from typing import NamedTuple
 
 from postroom import events
 from postroom._derived_ids import refusing_puts_without_cause
-from postroom.chain import in_sensitive_batch
+from postroom.chain import CHAIN, header_of, in_sensitive_batch
 from postroom.connections import persistently_async
 from postroom.connections.commit_guard import CommitGuard, commits_blocked
 from postroom.connections.outages import conflict
@@ -77,6 +77,7 @@ class _Batch:
     progress: Progress = field(default_factory=Progress)
     at_fault: int = 0
     """The index of the message to take out if the batch fails now."""
+    has_chain_headers: bool = False
 
 
 class _BatchFailedError(Exception):
@@ -265,6 +266,7 @@ class Batches:
             messages = [item.message for item in batch.items]
             # Not reset: the commit hooks need it, and each transaction has its own context.
             in_sensitive_batch.set(any(map(is_sensitive, messages)))
+            batch.has_chain_headers = any(header_of(each.headers, CHAIN) for each in messages)
             contexts = [
                 transaction.context(message, 1, span)
                 for message, span in zip(messages, batch.item_spans, strict=True)
@@ -323,6 +325,9 @@ class Batches:
                 await transaction.call(handler, invocation.event, invocation.context, guard)
                 if guard is not None:
                     await guard.require()
+                if batch.has_chain_headers:
+                    # Or the next handler's savepoint would collect them for its own chain.
+                    await transaction.collect_events()
 
 
 def invocations(items: Sequence[BatchItem], contexts: Sequence[object]) -> Iterator[Invocation]:

@@ -28,6 +28,7 @@ from typing import Any, TypeVar, cast
 from postroom._derived_ids import connections_in_use, without_cause
 from postroom._internal.tasks import timeout_after
 from postroom._observers import Observers
+from postroom.chain import as_prepared, leave_block
 from postroom.codecs.unique import options_of
 from postroom.connections.at_once import Awaited
 from postroom.connections.await_check import HookAwaitCheck, is_sqlalchemy, running_task_or_thread
@@ -164,6 +165,7 @@ class Executor:
         self, work: Work[T], cause: Message | None, span: ProcessSpan, job: "Job"
     ) -> T:
         """Begin, work and commit, in the job's task or thread."""
+        leave_block()
         options = self.options
         scope = ContextScope(options.follow_up_ids)
         as_cause: AbstractContextManager[None] = _NOTHING
@@ -370,10 +372,18 @@ class Transaction:
     async def put(self, prepared: PreparedPut) -> None:
         """Write prepared messages to the outbox."""
         options = options_of(prepared.unique)
-        if isinstance(self._outbox, ScopedOutbox):
-            await self._outbox.put(self.connection, *prepared.messages, **options)
-        else:
-            self._outbox.put(self.connection, *prepared.messages, **options)
+        with as_prepared():
+            if isinstance(self._outbox, ScopedOutbox):
+                await self._outbox.put(self.connection, *prepared.messages, **options)
+            else:
+                self._outbox.put(self.connection, *prepared.messages, **options)
+
+    async def collect_events(self) -> None:
+        """Put the events that a session's objects have recorded so far, with the current cause."""
+        if is_sqlalchemy(self.joined.connection):
+            from postroom.connections.sqlalchemy_sessions import collect_events  # noqa: PLC0415
+
+            await collect_events(self.joined.connection, awaited=isinstance(self._job, TaskJob))
 
     async def finish_puts(self) -> None:
         """Wait for puts that other tasks or threads began before the handler returned."""

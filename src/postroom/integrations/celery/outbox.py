@@ -6,6 +6,7 @@ from typing import Any, Unpack, cast
 
 from amqp.exceptions import AMQPError
 from celery import Celery
+from celery.app.task import Context as Request
 from celery.canvas import Signature
 from kombu import serialization
 from kombu.exceptions import ContentDisallowed, KombuError
@@ -16,6 +17,7 @@ from postroom._internal.clock import check_span
 from postroom._internal.combinations import warn_once
 from postroom._internal.durations import Duration, to_timedelta
 from postroom.app.host import Host, bound_consumer, require_sync_put
+from postroom.chain import chain_headers_of
 from postroom.connections import SqlalchemySession, SyncConnection
 from postroom.consumer import AsyncCallContext
 from postroom.consumer.options import ConsumerArguments
@@ -183,16 +185,17 @@ class CeleryOutbox:
         stored = json.loads(message.payload)
         if not stored.get("skip"):
             self._replacements.note(message)
-            await context.run_sync(self._publish, stored)
+            await context.run_sync(self._publish, stored, _request_headers(message))
         elif task := await self._replacements.of(message, stored["skip"], self._store()):
             await context.put(task)
 
     def _store(self) -> Store:
         return cast("Store", bound_consumer(self._app, self.consumer).store)
 
-    def _publish(self, stored: dict[str, Any]) -> None:
+    def _publish(self, stored: dict[str, Any], headers: dict[str, str]) -> None:
         if "eager" in stored:
             signature = self._deserialize(*stored["eager"])
+            _add_headers(signature.options, headers)
             if self._celery.conf.task_always_eager:
                 if signature.task not in self._celery.tasks:
                     self._celery.loader.import_default_modules()
@@ -200,6 +203,7 @@ class CeleryOutbox:
                 return
             stored["publish"] = record(signature).publications
         for publication in stored["publish"]:
+            _add_headers(publication["options"], headers)
             self._publisher.publish(publication)
 
     def _deserialize(self, content_type: str, encoding: str, body: str | bytes) -> Any:
@@ -209,3 +213,17 @@ class CeleryOutbox:
         except ContentDisallowed as error:
             raise Undecodable(f"Celery's accept_content does not list {content_type}") from error
         return Signature(fields, app=self._celery)
+
+
+def _request_headers(message: Message) -> dict[str, str]:
+    """Return its chain headers, except those that a Celery worker would read as its own."""
+    return {
+        name: text
+        for name, text in chain_headers_of(message.headers).items()
+        if name != "compression" and not hasattr(Request, name)
+    }
+
+
+def _add_headers(options: dict[str, Any], headers: dict[str, str]) -> None:
+    if headers:
+        options["headers"] = headers | (options.get("headers") or {})

@@ -16,7 +16,7 @@ from django.db import connection, transaction
 from django.test import TestCase, TransactionTestCase, override_settings, tag
 from django.utils import timezone
 
-from postroom import Backoff, Message, RetryPolicy
+from postroom import Backoff, Message, RetryPolicy, chain_headers
 from postroom._derived_ids import DerivedIds
 from postroom.chain import caused_by
 from postroom.connections.await_check import AwaitCheck
@@ -74,6 +74,13 @@ class Enqueuing(TestCase):
                 return [jobs.bill.enqueue("a").id, jobs.ship.delay_on_commit("a")]
 
         assert run_handler() == run_handler() == [message.id for message in outbox_messages()]
+
+    def test_tasks_get_chain_headers(self):
+        with chain_headers({"tenant": "acme"}):
+            jobs.bill.enqueue("a")
+            jobs.ship.delay_on_commit("a")
+
+        assert [message.headers["tenant"] for message in outbox_messages()] == ["acme", "acme"]
 
     def test_invalid_calls_store_nothing(self):
         with self.assertRaises(TypeError):
