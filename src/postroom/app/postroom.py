@@ -254,9 +254,25 @@ class Postroom(DeclaresTasks):
         """Read `postroom.toml` and the environment as `Settings.load` does."""
         return cls(Settings.load(path), observers=observers)
 
-    def begin(self) -> Any:
-        """Open a session in a transaction, for `with`, or `async with` if the engine is async."""
-        return self._resources.require_database().begin()
+    def begin(self, session: object = None, *, savepoint_commits: bool = False) -> Any:
+        """Open a session in a transaction, for `with`, or `async with` if the engine is async.
+
+        With `savepoint_commits`, the session's `commit()` and `rollback()` end only a savepoint,
+        and the block's work and puts commit together at its end. It can then take your own
+        `session`, which it leaves open. If a consumer or a `with session.begin():` has begun that
+        session's transaction, the real commit is left to them.
+        """
+        if session is None:
+            database = self._resources.require_database()
+            return database.begin_with_savepoints() if savepoint_commits else database.begin()
+        if not savepoint_commits:
+            raise TypeError(
+                "begin() takes a session only with savepoint_commits=True; otherwise use "
+                "session.begin()"
+            )
+        from postroom.sessions.savepoint_block import savepoint_block
+
+        return savepoint_block(unwrapped(session))
 
     def _begin_for_handler(self) -> Any:
         return self._resources.require_database().begin_for_handler()

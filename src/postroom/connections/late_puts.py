@@ -36,6 +36,8 @@ _SESSION = "_postroom_session"
 """Of a connection: a reference to the session that has opened it after a commit."""
 _USER = "_postroom_user"
 """The same, also if the session has only joined the connection."""
+IN_BLOCK = "postroom.late_puts"
+"""The key in `Session.info` of the late puts in a producer's block with `savepoint_commits`."""
 _committed = WeakKeyDictionary[object, "ref[_Watch] | None"]()
 """The pool's checkouts that have committed, each with the watch of its connection."""
 
@@ -185,6 +187,8 @@ def _add(target: Session | Connection, store: object, messages: Iterable[Message
     )
     if capture is not None:
         capture.put_late(put)
+    if isinstance(target, Session) and IN_BLOCK in target.info:
+        target.info[IN_BLOCK].add(put)
 
 
 # Telling a failure from a forgotten commit

@@ -16,6 +16,7 @@ from sqlalchemy.util import greenlet_spawn
 
 from postroom.connections import psycopg, psycopg2, sqlalchemy_steps
 from postroom.connections import sqlalchemy_sessions as sessions
+from postroom.connections.captures import SERVICE_COMMITS
 from postroom.connections.idle import PoolKind, handler_pools
 from postroom.connections.outages import (
     FAILED,
@@ -87,6 +88,13 @@ def begin_on_sqlite(connection: Connection) -> None:
     """Emit the BEGIN that SQLite's drivers defer, and leave out before a savepoint."""
     if connection.dialect.name == "sqlite" and not _in_transaction(connection):
         connection.exec_driver_sql("BEGIN")
+
+
+def begin_writing_on_sqlite(connection: Connection) -> None:
+    """The same with the write lock, which a transaction that has read may not get any more."""
+    if connection.dialect.name == "sqlite" and not _in_transaction(connection):
+        require(connection)  # a driver in autocommit mode may ignore the commit
+        connection.exec_driver_sql("BEGIN IMMEDIATE")
 
 
 def _run_unlogged(connection: Connection, statement: Statement) -> int:
@@ -429,7 +437,7 @@ def _connection(caller: Caller) -> Connection:
     if not caller.in_transaction():
         raise NoTransaction(
             "the session has no open transaction (it is new, committed, rolled back or closed); "
-            "add the business data first, or use `with session.begin():`",
+            f"add the business data first, or use `with session.begin():`. {SERVICE_COMMITS}",
             opening="with session.begin():",
         )
     try:

@@ -1,8 +1,8 @@
-"""Let a handler's `commit()` and `rollback()` end only a savepoint of the consumer's transaction.
+"""Let a session's `commit()` and `rollback()` end only a savepoint of a larger transaction.
 
-During the handler, the session's own transaction is set aside, and each new one joins it with
-`join_transaction_mode="create_savepoint"`. The session stays the same object, so it keeps its
-class, listeners and `info`, and its place in a scoped session.
+During a handler or a producer's block, the session's own transaction is set aside, and each new one
+joins it with `join_transaction_mode="create_savepoint"`. The session stays the same object, so it
+keeps its class, listeners and `info`, and its place in a scoped session.
 """
 # ruff: noqa: SLF001
 
@@ -16,7 +16,7 @@ from sqlalchemy.orm import Session, SessionTransaction
 from sqlalchemy.util import greenlet_spawn
 
 from postroom.connections.commit_guard import ENDED
-from postroom.connections.sqlalchemy import begin_on_sqlite
+from postroom.connections.sqlalchemy import begin_on_sqlite, begin_writing_on_sqlite
 from postroom.connections.sqlalchemy_sessions import (
     outer_transactions,
     savepoint_connections,
@@ -34,12 +34,17 @@ def unsuitable(connection: object) -> str | None:
 
 
 @asynccontextmanager
-async def savepoint_commits(connection: object, *, awaited: bool) -> AsyncIterator[None]:
-    """Surround a handler; what it leaves uncommitted is kept if it returns."""
+async def savepoint_commits(
+    connection: object, *, awaited: bool, ended: str = ENDED
+) -> AsyncIterator[None]:
+    """Surround a handler or a block; what it leaves uncommitted is kept if it returns.
+
+    `ended` is the error for a transaction that was ended in another way.
+    """
     session: Session = sync_target(connection)
     run = greenlet_spawn if awaited else _call
     close_state = session._close_state
-    with _transaction_set_aside(session):
+    with _transaction_set_aside(session, ended):
         try:
             yield
             session._close_state = close_state  # `close_resets_only=False` makes a close final
@@ -72,10 +77,10 @@ async def _call(function: Callable[[], None]) -> None:
 
 
 @contextmanager
-def _transaction_set_aside(session: Session) -> Iterator[None]:
+def _transaction_set_aside(session: Session, ended: str) -> Iterator[None]:
     outer = session._transaction
     if outer is None:
-        raise NoTransaction(ENDED)
+        raise NoTransaction(ended)
     during_handler = {
         "_transaction": None,
         "_nested_transaction": None,
@@ -90,37 +95,53 @@ def _transaction_set_aside(session: Session) -> Iterator[None]:
         for key, value in session.info.items()
         if type(value).__module__.startswith("postroom.sessions.")
     }
-    listener = (session, "after_transaction_create", partial(_join_lazily, outer))
+    listener = (session, "after_transaction_create", partial(_join_lazily, outer, ended))
     event.listen(*listener)
-    outer_transactions[session] = outer
+    is_outermost = session not in outer_transactions
+    if is_outermost:
+        outer_transactions[session] = _root_of(outer)
     vars(session).update(during_handler)
     try:
         yield
     finally:
         vars(session).update(before)
         session.info.update(queues)
-        del outer_transactions[session]
+        if is_outermost:
+            del outer_transactions[session]
         event.remove(*listener)
 
 
-def _join_lazily(outer: SessionTransaction, _session: Session, inner: SessionTransaction) -> None:
+def _root_of(transaction: SessionTransaction) -> SessionTransaction:
+    return transaction if transaction.parent is None else _root_of(transaction.parent)
+
+
+def _join_lazily(
+    outer: SessionTransaction, ended: str, _session: Session, inner: SessionTransaction
+) -> None:
     """Replace each engine after `get_bind` has chosen it: Flask-SQLAlchemy's ignores `bind`."""
     if inner.parent is None:
-        vars(inner)["_connection_for_bind"] = partial(_join, outer, inner)
+        vars(inner)["_connection_for_bind"] = partial(_join, outer, ended, inner)
 
 
 def _join(
-    outer: SessionTransaction, inner: SessionTransaction, bind: Engine | Connection, options: Any
+    outer: SessionTransaction,
+    ended: str,
+    inner: SessionTransaction,
+    bind: Engine | Connection,
+    options: Any,
 ) -> Connection:
     """Open a savepoint on the outer transaction's connection, so no engine commits early."""
     if bind not in inner._connections:
-        connection = outer._connection_for_bind(bind, options)
+        connection = _root_of(outer)._connection_for_bind(bind, options)
         if connection._is_autocommit_isolation():  # a second engine, which has no savepoints
             return connection
+        if outer.nested:  # a producer's block, whose own savepoint comes next
+            begin_writing_on_sqlite(connection)
+            outer._connection_for_bind(bind, None)
         _, transaction, _, _ = outer._connections[connection]
         if not transaction.is_active:
-            # The session would begin a real transaction, and commit it without the inbox row.
-            raise NoTransaction(ENDED)
+            # The session would begin a real transaction, and commit it apart from the rest.
+            raise NoTransaction(ended)
         begin_on_sqlite(connection)  # or the release of the savepoint would commit
         savepoint_connections.add(connection)
         bind, options = connection, None

@@ -14,6 +14,7 @@ from sqlalchemy.orm import Session, SessionTransaction
 from postroom.codecs import PutOptions
 from postroom.codecs.encoding import may_block
 from postroom.connections import require_transaction
+from postroom.connections.captures import SERVICE_COMMITS
 from postroom.connections.late_puts import LastCommit, last_commit
 from postroom.connections.sqlalchemy_sessions import (
     check_bound_commits,
@@ -29,7 +30,7 @@ from postroom.sessions.pending import PendingMessages
 from postroom.sessions.targets import AnySession, sync_session
 
 _log = logging.getLogger("postroom.outbox")
-_USED = "postroom.put"
+USED = "postroom.put"
 """The key in `Session.info` of the application outboxes that the transaction has used."""
 
 
@@ -49,7 +50,7 @@ class AppSessionOutbox(SessionOutbox):
             return QueuedMessages()
         if inner.autobegin and not inner.in_transaction():
             inner.begin()
-        if (root := inner.get_transaction()) is not None and self not in inner.info.get(_USED, ()):
+        if (root := inner.get_transaction()) is not None and self not in inner.info.get(USED, ()):
             self._follow(inner, root)
         writer = self._writer(inner)
         pending, owner = writer._open(inner)
@@ -81,7 +82,7 @@ class AppSessionOutbox(SessionOutbox):
             except PutRefused:
                 if self._is_ours(session, connection):
                     raise
-        session.info.setdefault(_USED, []).append(self)
+        session.info.setdefault(USED, []).append(self)
         if self._writer(session) is self:
             pending = session.info[self] = _ExpectingCommit(self)
             pending.last_commit = last_commit(session)
@@ -112,32 +113,33 @@ def _warn_if_unwritten(pending: PendingMessages, commit: LastCommit) -> None:
     if (unwritten := pending.unwritten()) and pending.refusal is None and not commit.logs_late_puts:
         _log.warning(
             "a session ended without a commit, so what was put into it is not sent (%s); unless "
-            "the work failed, call put() before session.commit(), and defer() too",
+            "the work failed, call put() before session.commit(), and defer() too. %s",
             ", ".join(sorted({item.message.type for item in unwritten})),
+            SERVICE_COMMITS,
         )
 
 
 def _write_queued(reference: ref[Session]) -> None:
     if (session := reference()) is not None:
-        for outbox in session.info.get(_USED, ()):
+        for outbox in session.info.get(USED, ()):
             writer = outbox._writer(session)
             writer._insert(session, writer._pending(session))
 
 
 def _on_begin(session: Session, _transaction: object, connection: Connection) -> None:
-    if _USED in session.info:
+    if USED in session.info:
         queued_writes[connection] = partial(_write_queued, ref(session))
 
 
 def _on_end(session: Session, transaction: SessionTransaction) -> None:
     if transaction.parent is None:
-        for outbox in session.info.pop(_USED, ()):
+        for outbox in session.info.pop(USED, ()):
             session.info.pop(outbox, None)
 
 
 def _forwarding(method: str) -> Callable[..., None]:
     def listener(session: Session, *arguments: Any) -> None:
-        for outbox in session.info.get(_USED, ()):
+        for outbox in session.info.get(USED, ()):
             if outbox in session.info:
                 getattr(outbox, method)(session, *arguments)
 

@@ -90,6 +90,16 @@ class Database:
             return _async_scoped_transaction(self._source)
         return self._sessions.begin()
 
+    def begin_with_savepoints(self) -> Any:
+        """Like `begin`, where the session's own commits end only savepoints."""
+        from postroom.sessions import savepoint_block  # noqa: PLC0415 - few producers need it
+
+        if isinstance(self._source, scoped_session | async_scoped_session):
+            return savepoint_block.savepoint_block(self._source)
+        if self._async_engine is None:
+            return savepoint_block.in_new_session(self._sessions)
+        return savepoint_block.in_new_async_session(self._sessions)
+
     def begin_for_handler(self) -> Any:
         """Like `begin`, in the scope of a handler or a webhook view."""
         if self._async_engine is None:

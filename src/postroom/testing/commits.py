@@ -11,6 +11,8 @@ from sqlalchemy.engine import RootTransaction, Transaction
 from sqlalchemy.orm import SessionTransaction
 from sqlalchemy.util.concurrency import await_only, in_greenlet
 
+from postroom.connections.sqlalchemy_sessions import outer_transactions
+
 _is_committing = ContextVar("postroom_is_committing", default=False)
 
 
@@ -49,5 +51,5 @@ def after_commits(
 
 def _is_outermost(transaction: object) -> bool:
     if isinstance(transaction, SessionTransaction):
-        return transaction.parent is None
+        return transaction.parent is None and transaction.session not in outer_transactions
     return isinstance(transaction, RootTransaction)

@@ -4,7 +4,7 @@ import threading
 from collections.abc import Sequence
 from dataclasses import replace
 from functools import partial
-from typing import Any, Unpack
+from typing import Any, Literal, Unpack
 from weakref import WeakKeyDictionary
 
 import click
@@ -172,6 +172,11 @@ class FlaskPostroom(DeclaresTasks):
         """Add a middleware to all consumers; see `Consumer.middleware`."""
         self._middleware.append(as_middleware(function))
         return function
+
+    def begin(self, session: object = None, *, savepoint_commits: Literal[True]) -> Any:
+        """Make the block's commits of `db.session` one transaction; see `Postroom.begin`."""
+        session = self._db.session if session is None else session
+        return self.for_app().begin(session, savepoint_commits=savepoint_commits)
 
     def put(
         self,
