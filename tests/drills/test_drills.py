@@ -51,8 +51,11 @@ MESSAGE_ID = from_output(r"\b[0-9a-f]{8}-[0-9a-f-]{27}\b")
 REPLAYING = "failures.md#replaying-dead-letters"
 AFTER_FAILOVER = "failover.md#what-to-run-afterwards"
 SENT_WITHOUT_CONSUMER = [do.stop("consume"), do.put(), do.all_sent]
+PAUSE_FOR_REPAIR = runbook("pause", via="#lost-messages")
 REPAIR_LOST_MESSAGES = [
-    runbook("pause", via="#lost-messages"),
+    by_hand(
+        "log `operator-paused`", do.log_shows("consume", "operator-paused"), via="#lost-messages"
+    ),
     do.put(),
     runbook("reconcile .* --repair", via="#lost-messages"),
     runbook("resume", via="#lost-messages"),
@@ -276,7 +279,9 @@ DRILLS = [
         finding="group billing: .*queue",
         remedy=[
             runbook("topology --apply"),
-            by_hand("start the consumer", do.start("consume")),
+            do.put(),
+            PAUSE_FOR_REPAIR,
+            by_hand("start it only after the pause", do.start("consume")),
             *REPAIR_LOST_MESSAGES,
         ],
     ),
@@ -286,7 +291,11 @@ DRILLS = [
         setup=Setup(broker="rabbitmq", processes=APART, arguments={"monitor": "--reconcile 2s"}),
         before=SENT_WITHOUT_CONSUMER,
         incident=[do.purge_queue, do.start("consume")],
-        remedy=[do.page_shows("monitor", "/health", "6 .*messages"), *REPAIR_LOST_MESSAGES],
+        remedy=[
+            do.page_shows("monitor", "/health", "6 .*messages"),
+            PAUSE_FOR_REPAIR,
+            *REPAIR_LOST_MESSAGES,
+        ],
     ),
     Drill(
         "PostroomFailover",
