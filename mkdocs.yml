@@ -79,6 +79,7 @@ nav:
       - guides/unique.md
       - guides/sensitive.md
       - guides/evolving-messages.md
+      - guides/contracts.md
       - guides/outboxes.md
       - guides/cloudevents.md
       - guides/debezium.md

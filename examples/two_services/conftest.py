@@ -14,6 +14,10 @@ os.environ["BROKER_URL"] = "memory:"
 os.environ["PAYMENTS_URL"] = "http://payments.invalid"
 
 
+def pytest_addoption(parser):
+    parser.addoption("--update-contract", action="store_true", help="rewrite shop/asyncapi.json")
+
+
 def pytest_sessionstart():
     for service in ("shop", "billing"):
         config = Config(Path(__file__).with_name("alembic.ini"), ini_section=service)

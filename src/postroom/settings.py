@@ -24,6 +24,7 @@ from postroom._internal.settings_reader import (
     NAME,
     NAMES,
     URL,
+    Kind,
     Named,
     Reader,
     Table,
@@ -171,6 +172,9 @@ class Settings:
     """How long running handlers may continue after a stop request; None means no limit."""
     webhooks: tuple[Endpoint, ...] = ()
     """The endpoints of a `WebhookSender`."""
+    sends: tuple[object, ...] = ()
+    """What the application publishes, for `postroom asyncapi`: each entry is a class, its
+    `MODULE:CLASS` path or a type's name, or a pair of that and a topic that `put` is given."""
     origins: Mapping[str, str] = field(default_factory=dict, repr=False, compare=False)
     """The source of each URL, for error messages: `store` maps to `postroom.toml: store`."""
 
@@ -178,6 +182,10 @@ class Settings:
         """Reject invalid values and combinations."""
         convert_durations(self, "grace", error=SettingsError)
         check_fields(self, SettingsError)
+        try:
+            object.__setattr__(self, "sends", _sent_entries(list(self.sends)))
+        except ValueError:
+            raise SettingsError(f"sends must be {_SENDS.wanted}") from None
         try:
             check_span("grace", self.grace or timedelta(0))
         except ValueError as error:
@@ -296,6 +304,7 @@ class SettingsArguments(TypedDict, total=False):
     health: HealthOptions
     grace: Duration
     webhooks: Sequence[Endpoint]
+    sends: Sequence[object]
 
 
 def with_arguments(settings: Settings, store: str, arguments: Mapping[str, Any]) -> Settings:
@@ -396,6 +405,24 @@ def _with_resolved_paths(file: Path, settings: Settings, variables: Collection[s
 # The tables of the file
 
 
+def _sent_entries(value: object) -> tuple[object, ...]:
+    if not isinstance(value, list | tuple):
+        raise ValueError  # noqa: TRY004 - as a `Kind` reports it
+    entries = tuple(tuple(entry) if isinstance(entry, list) else entry for entry in value)
+    for pair in (entry for entry in entries if isinstance(entry, tuple)):
+        if len(pair) != 2 or not isinstance(pair[1], str):  # noqa: PLR2004
+            raise ValueError
+    return entries
+
+
+_SENDS = Kind(
+    wanted="a list of classes, or of pairs of a class and a topic",
+    example='["shop.events:OrderPlaced"]',
+    read=_sent_entries,
+    toml=True,
+)
+
+
 @cache
 def _table() -> Table:
     relay = table_of(RelayOptions())
@@ -417,6 +444,7 @@ def _table() -> Table:
             "log": table_of(LogOptions()),
             "health": table_of(HealthOptions(), accept_losses=NAMES),
             "webhooks": Tables(_endpoint_table()),
+            "sends": _SENDS,
         },
         _settings,
     )
@@ -510,7 +538,7 @@ def _check_unknown_variable(name: str, known: list[str]) -> None:
         raise SettingsError(f"{name}: routes are set in {FILE}, not by the environment")
     close = difflib.get_close_matches(own, known, n=1, cutoff=0.75)
     # These resemble unrelated names, such as TRACE and OUTBOX_TABLE.
-    if close and close[0] not in {"GRACE", "OUTBOX_NAME"}:
+    if close and close[0] not in {"GRACE", "OUTBOX_NAME", "SENDS"}:
         raise SettingsError(f"{name}: unknown variable; did you mean {PREFIX}{close[0]}?")
     if "__" in own:
         near = [each for each in known if each.startswith(f"{section}__")] or known

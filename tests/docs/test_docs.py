@@ -27,6 +27,7 @@ PAGES = sorted(
     [
         "docs/tutorial.md",
         "docs/guides/consumers.md",
+        "docs/guides/contracts.md",
         "docs/guides/evolving-messages.md",
         "docs/guides/one-database.md",
         "docs/guides/use-cases.md",

@@ -11,7 +11,7 @@ from postroom import Postroom
 from shop.database import Order, engine
 
 # A request only writes to the outbox; `postroom run` publishes it from another process.
-postroom = Postroom.from_engine(engine, broker=os.environ["BROKER_URL"])
+postroom = Postroom.from_engine(engine, broker=os.environ["BROKER_URL"], sends=[OrderPlaced])
 api = FastAPI(title="Shop")
 
 NAME = r"^[\w-]{1,64}$"

@@ -14,3 +14,4 @@ def test_a_repeated_request_announces_one_order(outbox):
     client.put("/orders/1", json=ORDER)
 
     assert outbox.one(OrderPlaced) == OrderPlaced("1", "ada", "DE", 1000)
+    outbox.assert_declared()

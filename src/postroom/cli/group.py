@@ -34,7 +34,7 @@ _TASKS = {
     "Set up": ("init", "schema", "topology", "debezium"),
     "Run": ("run", "dev", "relay", "consume", "trigger"),
     "Inspect": ("status", "find", "show", "console", "monitor", "audit"),
-    "Check": ("doctor", "reconcile", "rehearse", "lab"),
+    "Check": ("doctor", "reconcile", "rehearse", "asyncapi", "lab"),
     "Handle failures": ("dead", "held", "retry", "discard", "cancel", "pause", "resume"),
     "Repeat finished messages": ("replay", "reprocess"),
     "Change consumers": ("move", "retire"),

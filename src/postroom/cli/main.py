@@ -1,6 +1,7 @@
 """The `postroom` command."""
 
 from postroom.cli.commands import (
+    asyncapi,
     audit,
     cancel,
     console,
@@ -32,7 +33,7 @@ from postroom.cli.root import root_app
 app = root_app()
 for part in (setup.app, topology.app, workers.app, dev.app, monitor.app, status.app, doctor.app):
     app.add_typer(part)
-for part in (console.app, find.app, show.app, reconcile.app, rehearse.app):
+for part in (console.app, find.app, show.app, reconcile.app, rehearse.app, asyncapi.app):
     app.add_typer(part)
 app.add_typer(dead.app, name="dead")
 app.add_typer(held.app, name="held")

@@ -41,7 +41,7 @@ _Revisions = tuple[int, int]
 JSON = "application/json"
 TEXT_FIELDS = "application/json; values=text"
 """A JSON object made from fields that can only hold text, so that `"7"` may be an int."""
-_OTHER_WAYS = (
+OTHER_WAYS = (
     "; unless the message is malformed, change the field's type, give the class a codec, or "
     "handle it with into=bytes"
 )
@@ -138,7 +138,7 @@ def _failure(
             f"{known}: {detail}"
         )
     names_fix = re.search(r"\b(as bytes|into=|codec|handler)", str(detail))
-    fix = "" if names_fix or codec_of(cast("Any", cls)) or task_name(message.type) else _OTHER_WAYS
+    fix = "" if names_fix or codec_of(cast("Any", cls)) or task_name(message.type) else OTHER_WAYS
     return Undecodable(f"{message.type} as {cls.__qualname__}: {detail}{fix}")
 
 

@@ -167,7 +167,7 @@ def _refuse_naive(event: object, cls: Any) -> None:
 
 
 def _refuse_naive_in(whole: object, path: str) -> None:
-    for place, value in _walk(whole, path):
+    for place, value in walk(whole, path):
         if isinstance(value, datetime) and value.utcoffset() is None:
             raise InvalidMessage(f"{place} {_NAIVE}")
 
@@ -198,7 +198,7 @@ def _explain(event: object, error: Exception | None, changed: str = "") -> str:
     """Return an error message that names the field that does not round-trip, and the fix."""
     name, private = type(event).__qualname__, ""
     try:
-        for path, value in _walk(event, ""):
+        for path, value in walk(event, ""):
             problem = _problem_of(value)
             if problem and not (problem is _NAIVE and _allows_naive(type(event))):
                 return f"{name}{path} {problem}"
@@ -245,12 +245,12 @@ def surrogate(error: UnicodeEncodeError) -> str:
     )
 
 
-def _walk(value: object, path: str) -> Iterator[tuple[str, object]]:
+def walk(value: object, path: str) -> Iterator[tuple[str, object]]:
     """Yield a value and all its nested values, each with its path."""
     yield path, value
     if type(value) not in _LEAVES:
         for step, part in _parts(value):
-            yield from _walk(part, path + step)
+            yield from walk(part, path + step)
 
 
 _LEAVES = frozenset({str, int, float, bool, bytes, type(None), Decimal, UUID, datetime})

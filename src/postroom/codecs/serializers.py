@@ -135,7 +135,7 @@ def models_in(annotation: Any) -> list[Any]:
 
 
 def _is_readable(cls: Any) -> bool:
-    if _builtin_base(cls) is not None or is_model(cls) or issubclass(cls, PurePath):
+    if builtin_base(cls) is not None or is_model(cls) or issubclass(cls, PurePath):
         return True
     try:
         return any(issubclass(json_class, cls) for json_class in _JSON_CLASSES)
@@ -236,11 +236,12 @@ def plain(value: object) -> object:
 def _plain_part(value: object) -> object:
     if isinstance(value, PurePath):
         return str(value)
-    base = _builtin_base(type(value))
+    base = builtin_base(type(value))
     return vars(value) if base is None else _COPIERS[base](base, value)
 
 
-def _builtin_base(cls: type) -> type | None:
+def builtin_base(cls: type) -> type | None:
+    """Return the simple type, such as `str`, as which a subclass of it is written."""
     return next((base for base in getattr(cls, "__mro__", ()) if base in _COPIERS), None)
 
 
@@ -253,7 +254,7 @@ def is_model(cls: Any) -> bool:
 def _write_part(value: object) -> object:
     """Encode a subclass of a built-in type, a path, or a pydantic model in another type."""
     cls: Any = type(value)
-    if (base := _builtin_base(cls)) is not None:
+    if (base := builtin_base(cls)) is not None:
         return _COPIERS[base](base, value)
     if isinstance(value, PurePath) or _is_lazy_text(cls):
         return str(value)
@@ -293,7 +294,7 @@ def _is_lazy_text(cls: type) -> bool:
 
 def read_part(cls: Any, value: object) -> object:
     """Decode what `_write_part` encodes; return other values unchanged."""
-    if (base := _builtin_base(cls)) is not None:
+    if (base := builtin_base(cls)) is not None:
         return _COPIERS[base](cls, msgspec.convert(value, base))
     if PurePath in getattr(cls, "__mro__", ()):
         return cls(msgspec.convert(value, str))

@@ -92,7 +92,7 @@ def receives(postroom: Postroom, consumer: Consumer, route: Route | None, messag
         return False
     broker = postroom.brokers.get(broker_name)
     if route is not None and route.destination and isinstance(broker, DestinationWriter):
-        is_read = _reads(consumer, route.destination, message, broker.name)
+        is_read = reads_destination(consumer, route.destination, message, broker.name)
         if is_read is not None:
             return is_read
         if consumer.source.other_than() and consumer.subscribes_to(message.type):
@@ -100,7 +100,7 @@ def receives(postroom: Postroom, consumer: Consumer, route: Route | None, messag
     return consumer.subscribes_to(message.topic)
 
 
-def _reads(
+def reads_destination(
     consumer: Consumer, destination: Destination, message: Message, driver: str
 ) -> bool | None:
     """Return whether the consumer's source gets the message; None if only the broker knows."""

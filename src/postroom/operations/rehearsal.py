@@ -30,10 +30,17 @@ from postroom.store import Query, consumer_of
 
 _PAGE = 200
 Verdict = Literal[
-    "ok", "undecodable", "no_handler", "unidentified", "id_conflict", "duplicate", "ignored"
+    "ok",
+    "undecodable",
+    "no_handler",
+    "unidentified",
+    "id_conflict",
+    "duplicate",
+    "ignored",
+    "not_received",
 ]
 _PASSING = frozenset({"ok", "duplicate", "ignored"})
-_BODY_RULE = "ids.body("
+BODY_RULE = "ids.body("
 _UNLESS_PUBLISHED = "unless publishing adds that field, as only the outbox was sampled"
 
 
@@ -169,9 +176,9 @@ class Rehearser:
         """Judge by the outbox's rows: they have the published body, but not all its headers."""
         for consumer in filter(self._has_only_outbox_sample, self._receivers):
             rows = {key: row for key, row in self._types.items() if row.consumer == consumer.name}
-            for stats in _useless_rules(self._identifiers[consumer]) if rows else ():
+            for stats in useless_rules(self._identifiers[consumer]) if rows else ():
                 error = self._misspelling(consumer, stats)
-                if error and stats.rule.startswith(_BODY_RULE):
+                if error and stats.rule.startswith(BODY_RULE):
                     self._types |= {
                         key: replace(row, result="unidentified", error=error)
                         for key, row in rows.items()
@@ -186,7 +193,7 @@ class Rehearser:
     def _check_rules(self, consumer: Consumer, identifier: Identifier) -> str | None:
         """Return the error of a misspelled `ids` rule, and warn of other useless rules."""
         id_rule_error = None
-        for stats in _useless_rules(identifier):
+        for stats in useless_rules(identifier):
             if error := self._misspelling(consumer, stats):
                 id_rule_error = error
             else:
@@ -466,7 +473,7 @@ def _is_skipped(consumer: Consumer, result: Verdict) -> bool:
     return result != "ok" and rule == "ignore"
 
 
-def _useless_rules(identifier: Identifier) -> list[RuleStats]:
+def useless_rules(identifier: Identifier) -> list[RuleStats]:
     """Return the rules that have found nothing in the whole sample."""
     records = _for_all_types(identifier.counts.stats())
     return [stats for stats in records if stats.missed and not stats.has_found]

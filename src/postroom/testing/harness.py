@@ -23,6 +23,7 @@ from postroom.app import Postroom
 from postroom.app.runner import IdleRunner
 from postroom.app.wiring import installed, resources_of
 from postroom.brokers.memory import MemoryBroker
+from postroom.checks.sends import assert_declared
 from postroom.codecs.unique import debounce_name
 from postroom.connections.captures import LatePut, captures
 from postroom.consumer import Consumer, ParkGaps, Result
@@ -233,6 +234,11 @@ class Harness(PutAssertions):
         self._puts.routes.clear()
         self._done.clear()
         self.broker.published.clear()
+
+    def assert_declared(self) -> None:
+        """Assert that `sends` has the type, topic, class and key of each message for a broker."""
+        __tracebackhide__ = True
+        assert_declared(self._app.settings, self.messages)
 
     def drain(self, *, scheduled: bool = False) -> int:
         """Run the handlers of the committed events, and of those that they put; return the count.

@@ -2,19 +2,24 @@
 
 import sys
 from collections import Counter
+from collections.abc import Sequence
+from contextlib import redirect_stdout
 from dataclasses import asdict, fields
+from pathlib import Path
 from typing import Annotated, Any
 
 import typer
 
-from postroom.cli.exit_codes import Exit
+from postroom.cli.exit_codes import Exit, InvalidUsage
 from postroom.cli.filters import HiddenConsumerOption
-from postroom.cli.loader import Consumers
+from postroom.cli.loader import Consumers, add_working_directory
 from postroom.cli.output import echo, eprint, print_json, print_table, printable
-from postroom.cli.runtime import Json, chosen_consumers, examples
+from postroom.cli.runtime import Json, chosen_consumers, examples, global_options
 from postroom.cli.targets import Target, Targets, outbox_field, run_on_targets
+from postroom.errors import SettingsError
 from postroom.operations import Rehearsal, RehearsedType
 from postroom.operations.members import receiving_from
+from postroom.outboxes.outboxes import sample_of
 from postroom.route import type_title
 
 app = typer.Typer()
@@ -30,6 +35,7 @@ _SHOWN_PER_TYPE = 5
     epilog=examples(
         "postroom rehearse shop.billing:consumer",
         "postroom rehearse --sample 10000 --ignore 'analytics.*' --json",
+        "postroom rehearse --against shop/asyncapi.json --strict",
     )
 )
 def rehearse(
@@ -46,6 +52,17 @@ def rehearse(
     yes: Annotated[
         bool, typer.Option("--yes", "-y", help="Sample a queue although that requeues messages.")
     ] = False,
+    against: Annotated[
+        list[Path] | None,
+        typer.Option(
+            "--against",
+            metavar="FILE",
+            help="Decode the examples of a producer's AsyncAPI document instead; repeatable.",
+        ),
+    ] = None,
+    strict: Annotated[
+        bool, typer.Option("--strict", help="Exit with 1 for a warning too.")
+    ] = False,
     paths: HiddenConsumerOption = None,
     as_json: Json = False,
 ) -> None:
@@ -53,9 +70,14 @@ def rehearse(
 
     It also shows the id, type, key and handler for a sample of other producers' messages. It
     consumes nothing and runs no handler. Exits with 1 if a message would fail or has no handler,
-    and if it finds no message, except with --sample 0.
+    and if it finds no message, except with --sample 0. With --against, it needs no server.
     """
     named = [*(arguments or ()), *(paths or ())]
+    if against:
+        result = _rehearse_documents(context, named, against, ignore or ())
+        _print_documents(result, as_json=as_json)
+        is_failed = result.failures or _is_empty(result) or (strict and _has_warning(result))
+        raise typer.Exit(Exit.PROBLEM if is_failed else 0)
     consumers = chosen_consumers(context, named)
 
     def confirm(risk: str) -> bool:
@@ -78,7 +100,8 @@ def rehearse(
             outbox_field(name) | asdict(row) for name in results for row in results[name].messages
         ]
         failures = sum(result.failures for result in results.values())
-        if failures or (sample and all(map(_is_empty, results.values()))):
+        is_empty = sample and all(map(_is_empty, results.values()))
+        if failures or is_empty or (strict and any(map(_has_warning, results.values()))):
             targets.exit_code = max(targets.exit_code, Exit.PROBLEM)
         if as_json:
             outboxes = targets.document(results, lambda result: {"failures": result.failures})
@@ -88,6 +111,39 @@ def rehearse(
             _print(rows, failures)
 
     run_on_targets(context, named, command, all_by_default=True)
+
+
+def _rehearse_documents(
+    context: typer.Context, named: list[str], files: list[Path], ignore: Sequence[str]
+) -> Rehearsal:
+    from postroom.operations.contracts.check import rehearse_contracts  # noqa: PLC0415
+    from postroom.operations.contracts.reading import read_contracts  # noqa: PLC0415
+
+    try:
+        contracts = [contract for file in dict.fromkeys(files) for contract in read_contracts(file)]
+    except SettingsError as error:
+        raise InvalidUsage(error.reason) from error
+    add_working_directory()
+    with redirect_stdout(sys.stderr):  # the application's modules and validators may print
+        consumers = [sample_of(consumer) for consumer in chosen_consumers(context, named)]
+        if not consumers:
+            raise InvalidUsage("there is no consumer to check", fix="pass --app MODULE:NAME")
+        return rehearse_contracts(global_options(context).settings(), consumers, contracts, ignore)
+
+
+def _print_documents(result: Rehearsal, *, as_json: bool) -> None:
+    for notice in result.warnings:
+        eprint(printable(f"{notice.level}: {notice.message}", kept=""))
+    rows = [_row(row) for row in result.types]
+    if as_json:
+        warnings = [asdict(notice) for notice in result.warnings]
+        print_json({"failures": result.failures, "types": rows, "warnings": warnings})
+    else:
+        _print(rows, result.failures)
+
+
+def _has_warning(result: Rehearsal) -> bool:
+    return any(notice.level == "warning" for notice in result.warnings)
 
 
 def _is_empty(result: Rehearsal) -> bool:

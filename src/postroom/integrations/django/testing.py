@@ -15,6 +15,7 @@ from django.db import DEFAULT_DB_ALIAS, connections
 from django.db.transaction import Atomic
 from django.test import TestCase
 
+from postroom.checks import sends
 from postroom.codecs import decode
 from postroom.codecs.unique import debounce_name
 from postroom.connections.call_scope import CallScope, with_call_scope
@@ -70,6 +71,13 @@ def outbox_events(kind: Any, *, using: str | None = None) -> list[Any]:
         for message in outbox_messages(using=using)
         if message.type in declared.names
     ]
+
+
+def assert_declared(*, using: str | None = None) -> None:
+    """Assert that POSTROOM["sends"] describes each message for a broker in the outbox."""
+    __tracebackhide__ = True
+    settings = get_postroom(using or DEFAULT_DB_ALIAS).settings
+    sends.assert_declared(settings, outbox_messages(using=using))
 
 
 def deliver(consumer: DjangoConsumer, *events: object) -> list[Result]:

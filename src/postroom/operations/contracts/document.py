@@ -1,0 +1,210 @@
+"""Describe what an application sends and receives as an AsyncAPI 3 document.
+
+The document depends only on the code and the routes, so it names no server.
+"""
+
+import json
+import re
+from collections.abc import Iterable, Iterator
+from itertools import count
+from typing import Any, Literal
+
+from postroom._internal.redact import redacted
+from postroom.checks.sends import Sent, has_schema, sent_types
+from postroom.codecs.errors import JSON_ERRORS
+from postroom.codecs.serializers import codec_of, wire_name
+from postroom.consumer import Consumer
+from postroom.consumer.registration import Registration
+from postroom.consumer.topics import topics_of
+from postroom.errors import SettingsError
+from postroom.message import Message, MessageType, message_type
+from postroom.operations.contracts.examples import Examples
+from postroom.operations.contracts.schemas import ClassSchema, identifier, unused
+from postroom.route import Routes
+from postroom.settings import Settings
+
+FORMAT_KEY = "x-postroom-format"
+FORMAT = 1
+ANY_OUTBOX = "{outbox}"
+"""The first word of a topic that each tenant has for itself."""
+_Channel = dict[str, str]
+"""A `topic`, and at most one of `exchange`, `queue` and `stream`."""
+
+
+def published_handlers(consumer: Consumer) -> Iterator[Registration]:
+    """Yield the handlers that a broker can reach, which leaves out tasks and local routes."""
+    for registration in consumer.handlers.registrations if consumer.broker else ():
+        route = (consumer.routes or Routes()).of_type(registration.types[0])
+        if route is None or route.uses_broker or consumer.name not in route.consumers:
+            yield registration
+
+
+class Document:
+    """Collects the channels, operations, messages and schemas."""
+
+    def __init__(self, settings: Settings, consumers: Iterable[Consumer]) -> None:
+        """Raises SettingsError if the application declares nothing."""
+        self._channels: dict[str, dict[str, Any]] = {}
+        self._operations: dict[str, dict[str, Any]] = {}
+        self._messages: dict[str, dict[str, Any]] = {}
+        self._schemas: dict[str, Any] = {}
+        self._channel_keys: dict[str, str] = {}
+        self._sent_keys: dict[tuple[object, str], str] = {}
+        self.warnings: list[str] = []
+        for sent in sorted(sent_types(settings), key=lambda sent: (sent.declared.name, sent.topic)):
+            self._add_sent(sent, settings)
+        for consumer in sorted(consumers, key=lambda consumer: consumer.name):
+            for registration in sorted(published_handlers(consumer), key=lambda entry: entry.types):
+                self._add_received(consumer, registration)
+        if not self._operations:
+            raise SettingsError(
+                "the application declares no message for a broker, and receives none; list the "
+                "classes that it puts, as in Postroom.from_engine(engine, sends=[OrderPlaced])"
+            )
+
+    def text(self, title: str, version: str) -> str:
+        """Return the JSON, with each example on one line, so that a diff is mostly the schemas."""
+        lines: list[str] = []
+
+        def placeholder(example: Message) -> str:
+            lines.append(json.dumps(_example(example)))
+            return f"\0{len(lines) - 1}"
+
+        document = {
+            "asyncapi": "3.0.0",
+            "info": {"title": title, "version": version},
+            FORMAT_KEY: FORMAT,
+            "channels": self._channels,
+            "operations": self._operations,
+            "components": {"schemas": self._schemas, "messages": self._messages},
+        }
+        text = json.dumps(document, indent=2, default=placeholder)
+        return (
+            re.sub(r'(?m)^( {10})"\\u0000(\d+)"', lambda at: at[1] + lines[int(at[2])], text) + "\n"
+        )
+
+    def _add_sent(self, sent: Sent, settings: Settings) -> None:
+        cls, declared, route, topic = sent
+        if route.per_outbox and (settings.has_many_outboxes or settings.outbox_name):
+            topic = f"{ANY_OUTBOX if settings.has_many_outboxes else settings.outbox_name}.{topic}"
+        channel = {"topic": topic}
+        for kind in ("exchange", "queue", "stream"):
+            if getattr(route, kind) is not None:
+                channel[kind] = route.destination.name_for(declared.name, topic)
+        if (cls, declared.name) not in self._sent_keys:
+            key = self._add_message(declared.name, cls, declared, "sent")
+            self._sent_keys[cls, declared.name] = key
+        self._add_operation("send", channel, self._sent_keys[cls, declared.name])
+
+    def _add_received(self, consumer: Consumer, registration: Registration) -> None:
+        cls, name = registration.into, registration.types[0]
+        if cls is bytes:
+            cls = None
+        declared = None if cls is None else message_type(cls)
+        if declared is None or declared.name != name:
+            declared = MessageType(name=name)
+        key = self._add_message(f"{consumer.name}.{name}", cls, declared, "received")
+        for channel in _read_channels(consumer, registration):
+            self._add_operation("receive", channel, key)
+
+    def _add_message(
+        self, name: str, cls: Any, declared: MessageType, mode: Literal["sent", "received"]
+    ) -> str:
+        key = unused(identifier(name), self._messages)
+        message = self._messages[key] = {"name": declared.name}
+        if cls is not None:
+            message["contentType"] = getattr(codec_of(cls), "content_type", "application/json")
+            message["x-revision"] = declared.revision
+        options = {"x-aliases": list(declared.aliases), "x-sensitive": declared.sensitive}
+        message |= {option: value for option, value in options.items() if value}
+        for option, field in (("x-key", declared.key), ("x-version", declared.version)):
+            if field is not None:
+                message[option] = wire_name(cls, field) if has_schema(cls) else field
+        unchecked = self._add_payload(key, cls, mode)
+        if unchecked and mode == "sent":
+            message["x-unchecked"] = unchecked
+            self.warnings.append(f"{declared.name}: {unchecked}")
+        return key
+
+    def _add_payload(self, key: str, cls: Any, mode: Literal["sent", "received"]) -> str | None:
+        """Add the schema and the examples; return what they do not cover."""
+        if cls is None:
+            return "it has no class, and so no schema or example"
+        if not has_schema(cls) or (mode == "received" and getattr(codec_of(cls), "decode", None)):
+            return "its codec decides the bytes, so it has no schema or example"
+        try:
+            schema = ClassSchema(cls, mode, key)
+        except (*JSON_ERRORS, NameError) as error:
+            raise SettingsError(f"{cls.__name__} cannot be read from JSON: {error}") from error
+        self._schemas |= schema.definitions
+        self._messages[key]["payload"] = schema.root
+        if mode == "received":
+            return None
+        examples = Examples(cls)
+        if examples.messages:
+            self._messages[key]["examples"] = examples.messages
+        if not examples.refused:
+            return None
+        return (
+            f"its class refused all generated values for {', '.join(examples.refused)}; give the "
+            "fields `examples`, with pydantic's Field or Annotated[..., msgspec.Meta]"
+        )
+
+    def _add_operation(self, action: str, channel: _Channel, message_key: str) -> None:
+        channel = {kind: redacted(name) for kind, name in channel.items()}
+        identity = json.dumps(channel, sort_keys=True)
+        if identity not in self._channel_keys:
+            name = ".".join(dict.fromkeys(reversed(channel.values())))
+            self._channel_keys[identity] = unused(identifier(name) or "_", self._channels)
+            self._channels[self._channel_keys[identity]] = _channel(channel)
+        key = self._channel_keys[identity]
+        reference = {"$ref": f"#/components/messages/{message_key}"}
+        self._channels[key]["messages"][message_key] = reference
+        self._operations[unused(f"{action}.{message_key}", self._operations)] = {
+            "action": action,
+            "channel": {"$ref": f"#/channels/{key}"},
+            "messages": [{"$ref": f"#/channels/{key}/messages/{message_key}"}],
+        }
+
+
+def _read_channels(consumer: Consumer, registration: Registration) -> list[_Channel]:
+    source = consumer.source
+    prefix = f"{ANY_OUTBOX}." if consumer.handlers.matcher.prefix else ""
+    own = topics_of(registration, consumer.routes or Routes(), source) or source.topics
+    topics = [prefix + topic for topic in own]
+    if source.exchanges:
+        bindings = source.exchanges if isinstance(source.exchanges, dict) else {}
+        channels = []
+        for exchange in source.exchanges:
+            keys = bindings.get(exchange, topics)
+            routing_keys = keys if keys and not isinstance(keys, dict) else ["#"]
+            channels += [{"topic": key, "exchange": exchange} for key in routing_keys]
+        return channels
+    if source.queue is not None:
+        return [{"queue": source.queue}]
+    if source.stream is not None:
+        return [{"topic": topic, "stream": source.stream} for topic in source.topics] or [
+            {"stream": source.stream}
+        ]
+    return [{"topic": topic} for topic in topics]
+
+
+def _channel(names: _Channel) -> dict[str, Any]:
+    """An address may not have wildcards, so they become parameters."""
+    numbers = count(1)
+    address = names.get("queue") or names.get("stream") or names["topic"]
+    address = re.sub(r"[*#?]", lambda _: f"{{wildcard{next(numbers)}}}", address)
+    channel: dict[str, Any] = {"address": address}
+    if parameters := re.findall(r"\{([^}]+)\}", address):
+        channel["parameters"] = {name: {} for name in parameters}
+    if "exchange" in names:
+        channel["bindings"] = {
+            "amqp": {"is": "routingKey", "exchange": {"name": names["exchange"]}}
+        }
+    return channel | {f"x-{kind}": name for kind, name in names.items()} | {"messages": {}}
+
+
+def _example(message: Message) -> dict[str, object]:
+    fields = {"x-key": message.key, "x-version": message.version}
+    given = {name: value for name, value in fields.items() if value is not None}
+    return {"payload": json.loads(message.payload), **given}
