@@ -167,7 +167,8 @@ soak-tests:
 	@.ci/apicurio
 	@.ci/debezium
 	@.ci/spring-amqp
-	@.ci/nestjs
+	@.ci/node-packages tests/interop/nestjs
+	@.ci/node-packages tests/operations/contracts/asyncapi-parser
 	@$(SOAK_TESTS) -m "soak and not lab and not month and not background"
 
 # pytest exits with 5 if it selects no test.
@@ -175,7 +176,8 @@ soak-matching:
 	@.ci/apicurio
 	@.ci/debezium
 	@.ci/spring-amqp
-	@.ci/nestjs
+	@.ci/node-packages tests/interop/nestjs
+	@.ci/node-packages tests/operations/contracts/asyncapi-parser
 	@$(SOAK_LAB) -k "$(ONLY)"; codes=$$?; \
 	$(SOAK_TESTS) -m "soak and not lab and not month" -k "$(ONLY)"; \
 	case $$codes$$? in \

@@ -154,24 +154,29 @@ class _ConsumerCheck:
     def _check(self, contract: Contract) -> None:
         identifier = Identifier(self._consumer)
         decoded: list[tuple[Message, Registration, object]] = []
-        failures: dict[str, tuple[Message, Verdict, str]] = {}
+        failed: list[tuple[Message, Registration, Exception]] = []
         for example in contract.examples() or [contract.empty]:
-            found = self._identified(contract, identifier, example)
-            if found is None:
+            identified = self._identified(contract, identifier, example)
+            if identified is None:
                 return
-            message, registration = found
+            message, registration = identified
             if not self._can_decode(contract, registration):
                 return
             try:
                 decoded.append((example, registration, self._decode(registration, message)))
             except Exception as error:  # noqa: BLE001 - a validator may raise anything
-                usual = decoded[0][0] if decoded else None
-                field, text = self._explained(registration, message, usual, error)
-                verdict: Verdict = "no_handler" if isinstance(error, UnknownType) else "undecodable"
-                failures.setdefault(field, (example, verdict, text))
-        for example, verdict, text in failures.values():
-            self._add_failure(contract, example, verdict, text)
-        if not failures:
+                failed.append((message, registration, error))
+        usual = decoded[0][0] if decoded else None
+        fields = set()
+        for message, registration, failure in failed:
+            field, text = self._explained(registration, message, usual, failure)
+            if field not in fields:
+                verdict: Verdict = (
+                    "no_handler" if isinstance(failure, UnknownType) else "undecodable"
+                )
+                self._add_failure(contract, message, verdict, text)
+            fields.add(field)
+        if not failed:
             self._add(decoded[0][0], "ok", None, len(decoded))
             self._compare_keys(contract, identifier, decoded)
             self._find_renames(contract, decoded)

@@ -205,6 +205,6 @@ def _channel(names: _Channel) -> dict[str, Any]:
 
 
 def _example(message: Message) -> dict[str, object]:
-    fields = {"x-key": message.key, "x-version": message.version}
-    given = {name: value for name, value in fields.items() if value is not None}
-    return {"payload": json.loads(message.payload), **given}
+    fields = {"postroom-key": message.key, "postroom-version": message.version}
+    headers = {name: str(value) for name, value in fields.items() if value is not None}
+    return {"payload": json.loads(message.payload), **({"headers": headers} if headers else {})}

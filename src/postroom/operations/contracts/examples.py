@@ -5,12 +5,12 @@ Each passes through the class and through `encode`, so it is one that the produc
 
 import heapq
 import json
+from collections import Counter
 from collections.abc import Callable, Iterator
 from dataclasses import replace
 from functools import partial
 from itertools import count, islice
 from typing import Any, NamedTuple
-from zlib import crc32
 
 from postroom.codecs import encode
 from postroom.codecs.serializers import reader
@@ -130,13 +130,18 @@ class Examples:
         if parts is None:
             return self._collections(place, start, error_of)
         columns = {}
+        siblings = Counter[str]()
         for step, part in parts.items():
             valid = start[step] if step in _steps(start) else ABSENT
             error_of_part = partial(_error_with, error_of, start, step)
             variants = self._variants(part, valid, error_of_part)
             if isinstance(step, str) and step not in place.schema.get("required", ()):
                 variants += _first((ABSENT,), error_of_part)
-            columns[step] = _shuffled([value for value in variants if value is not valid], step)
+            # Fields of one type are shifted, so that each is once above and once below the next.
+            kind = str((part.schema.get("type"), part.schema.get("format")))
+            shift = siblings[kind] % max(len(variants), 1)
+            siblings[kind] += 1
+            columns[step] = [*variants[shift:], *variants[:shift]][::-1]
         return [start, *_combined(start, columns, error_of)]
 
     def _collections(self, place: _Place, start: Any, error_of: ErrorOf) -> list[Any]:
@@ -246,12 +251,6 @@ def _error_with(error_of: ErrorOf, container: Any, step: object, value: object) 
 
 def _first(choices: tuple[object, ...], error_of: ErrorOf) -> list[Any]:
     return list(islice((value for value in choices if error_of(value) is None), 1))
-
-
-def _shuffled(values: list[Any], step: object) -> list[Any]:
-    """Give each field an order of its own, so that two of one type differ in both directions."""
-    ranks = [crc32(f"{index * 7919}{step}".encode()) % 1009 for index in range(len(values))]
-    return [values[index] for index in sorted(range(len(values)), key=ranks.__getitem__)]
 
 
 def _combined(start: Any, columns: dict[Any, list[Any]], error_of: ErrorOf) -> Iterator[Any]:

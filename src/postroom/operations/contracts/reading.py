@@ -33,10 +33,14 @@ class _Channel(msgspec.Struct):
     stream: str | None = field(name="x-stream", default=None)
 
 
+class _Headers(msgspec.Struct, frozen=True):
+    key: str | None = field(name="postroom-key", default=None)
+    version: int | None = field(name="postroom-version", default=None)
+
+
 class _Example(msgspec.Struct):
     payload: Any
-    key: str | None = field(name="x-key", default=None)
-    version: int | None = field(name="x-version", default=None)
+    headers: _Headers = _Headers()
 
 
 class _Message(msgspec.Struct):
@@ -69,8 +73,8 @@ class Contract(NamedTuple):
                 headers=self.empty.headers,
                 content_type=self.empty.content_type,
                 payload=json.dumps(example.payload, separators=(",", ":")).encode(),
-                key=example.key,
-                version=example.version,
+                key=example.headers.key,
+                version=example.headers.version,
             )
             for number, example in enumerate(self.described.examples, 1)
         ]
@@ -131,6 +135,6 @@ def _resolved(document: object, value: Any, kind: type[T]) -> T:
                 raise ValueError(f"{reference!r:.100} does not exist")
             value = value[step]
     try:
-        return msgspec.convert(value, kind)
+        return msgspec.convert(value, kind, strict=False)
     except msgspec.ValidationError as error:
         raise ValueError(f"in {followed[-1]:.100}: {error}") from None

@@ -1,0 +1,286 @@
+"""`rehearse --against` tells a breaking change from a harmless one, without a server."""
+
+import json
+import sys
+from itertools import count
+from textwrap import dedent
+
+import pytest
+
+from tests.cli.shop import Shop
+
+HEADER = """
+from dataclasses import dataclass, field
+from datetime import date
+from decimal import Decimal
+from typing import Literal
+from uuid import UUID, uuid4
+import msgspec
+from pydantic import BaseModel, Field
+from postroom import *
+from postroom import ids
+from postroom.errors import Undecodable, UnknownType
+
+@dataclass
+class Line:
+    sku: str
+    quantity: int = 1
+
+@message("order", key="customer")
+@dataclass
+class Order:
+    customer: str
+    number: int
+    state: Literal["open", "paid"]
+    lines: list[Line]
+    start: date
+    end: date
+    coupon: str | None = None
+    #FIELD
+
+#CODE
+"""
+PRODUCER = HEADER + 'app = Postroom.from_url("sqlite:///shop.db", broker="memory:", sends=[Order])'
+CONSUMER = HEADER + dedent("""
+    app = Postroom.from_url("postgresql+psycopg://db.invalid/billing", broker="amqp://mq.invalid")
+    billing = app.consumer("billing")
+    billing.on(Order)(lambda _: 1 / 0)
+    """)
+_numbers = count()
+
+
+class Services:
+    def __init__(self, folder):
+        self.shop = Shop(folder)
+        self.document = folder / "shop.json"
+        self.modules = []
+
+    def run(self, source, changes, *arguments):
+        for old, new in changes.items():
+            assert old in source
+            source = source.replace(old, new)
+        self.modules.append(name := f"service_{next(_numbers)}")
+        (self.shop.path / f"{name}.py").write_text(source)
+        return self.shop.cli("--app", f"{name}:app", *arguments)
+
+    def publish(self, changes=None):
+        ended = self.run(PRODUCER, changes or {}, "asyncapi")
+        assert ended.code == 0, ended.err
+        self.document.write_text(ended.out)
+
+    def rehearse(self, changes=None, *options):
+        return self.run(CONSUMER, changes or {}, "rehearse", "--against", "shop.json", *options)
+
+
+@pytest.fixture
+def services(tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    monkeypatch.syspath_prepend(tmp_path)
+    services = Services(tmp_path)
+    yield services
+    for name in services.modules:
+        sys.modules.pop(name, None)
+
+
+def route(options):
+    return {"sends=": f"routes=[Route({options})], sends="}
+
+
+def consumer(options):
+    return {'consumer("billing"': f'consumer("billing", {options}'}
+
+
+AS_MODEL = {"@dataclass\nclass Order:": "class Order(BaseModel):"}
+REVISION_2 = {'key="customer"': 'key="customer", revision=2', "number: int": "serial: int"}
+UPCASTER = {"#CODE": "upcast(Order, from_revision=1)(lambda old: old | {'serial': old['number']})"}
+END_AFTER_START = "def __post_init__(self): assert self.end >= self.start, 'ends too early'"
+CODEC = {
+    'key="customer"': "codec=Codec(encode=lambda *_: 1 / 0, decode=lambda _: 1 / 0, blocking=True)"
+}
+
+FAILING = {
+    "removed field": ({"    number: int\n": ""}, {}, "missing required field `number`; example: {"),
+    "new member": ({'"paid"': '"paid", "lost"'}, {}, 'example: state = "lost"'),
+    "null": ({"sku: str": "sku: str | None"}, {}, "example: lines[].sku = null"),
+    "fraction": ({"number: int": "number: Decimal"}, {}, "at `$.number`"),
+    "constraint": ({}, AS_MODEL | {"end: date": "end: date = Field(gt=date(2000, 1, 1))"}, "end ="),
+    "two fields": ({}, {"#FIELD": END_AFTER_START}, "ends too early"),
+    "later revision": (REVISION_2, {}, "has revision 2"),
+    "no upcaster": ({}, REVISION_2, "there is no upcaster from revision 1"),
+    "topic": (
+        route('topic="orders"'),
+        {},
+        "sent to the topic orders, but billing reads the topics",
+    ),
+    "own exchange": ({}, consumer('source=Source(exchanges=["shop"])'), "of the exchange shop"),
+    "other exchange": (
+        route('exchange="shop"'),
+        {},
+        "sent to the topic order of the exchange shop",
+    ),
+    "wrong exchange": (
+        route('exchange="shop"'),
+        consumer('source=Source(exchanges=["sales"])'),
+        "not_received",
+    ),
+    "wrong queue": (route('queue="a"'), consumer('source=Source(queue="b")'), "reads the queue b"),
+    "wrong stream": (route('stream="a"'), consumer('source=Source(stream="b")'), "not_received"),
+    "unknown type": (
+        route('topic="order"') | {"[Order]": '[Order, "refund"]'},
+        {},
+        "no_handler",
+    ),
+    "renamed type": ({'"order"': '"purchase"'}, {}, "nothing was decoded"),
+    "other format": (
+        {'key="customer"': 'codec=Codec(content_type="application/avro", encode=lambda *_: b"")'},
+        {},
+        "sent as application/avro",
+    ),
+    "only a codec": (CODEC, CODEC, "its codec may need a server"),
+}
+WARNING = {
+    "key": ({'key="customer"': 'key="number"'}, {}, "changed_key"),
+    "no key": ({', key="customer"': ""}, {}, "changed_key"),
+    "version": ({}, {'key="customer"': 'key="customer", version="number"'}, "changed_key"),
+    "body rule": ({}, consumer('key_from=ids.body("client")'), "changed_key"),
+    "renamed": ({"coupon": "voucher"}, {}, "renamed_field"),
+    "nested rename": ({"quantity": "count"}, {}, "renamed_field"),
+    "generated default": (
+        {"#FIELD": "event_id: UUID = field(default_factory=uuid4)"},
+        {"#FIELD": "id: UUID = field(default_factory=uuid4)"},
+        "renamed_field",
+    ),
+    "no sender": ({}, {"billing.on(Order)": 'billing.on(Order, "refund")'}, "no_sender"),
+    "dropped": ({'"paid"': '"lost"'}, consumer('errors={Undecodable: "ignore"}'), "dropped"),
+}
+HARMLESS = {
+    "nothing": ({}, {}),
+    "new field": ({"#FIELD": "gift: bool = False"}, {}),
+    "new default": ({}, {"#FIELD": "gift: bool = False"}),
+    "both add": ({"#FIELD": "gift: bool = False"}, {"#FIELD": "tags: tuple[str, ...] = ()"}),
+    "few fields": (
+        {},
+        {"    coupon: str | None = None\n": "", "state: Lit": "#", "#FIELD": "x: str = ''"},
+    ),
+    "wider": ({}, {"number: int": "number: Decimal", 'Literal["open", "paid"]': "str"}),
+    "other library": (AS_MODEL, {}),
+    "same rule": ({"#FIELD": END_AFTER_START}, {"#FIELD": END_AFTER_START}),
+    "upcaster": ({}, REVISION_2 | UPCASTER),
+    "alias": ({'"order"': '"purchase"'}, {'key="customer"': 'aliases=("purchase",)'}),
+    "field alias": (
+        {"customer": "client", "coupon": "voucher"},
+        AS_MODEL
+        | {"customer: str": 'customer: str = Field(alias="client")'}
+        | {"None = None": 'None = Field(None, alias="voucher")'},
+    ),
+    "exchange": (route('exchange="shop"'), consumer('source=Source(exchanges={"shop": ["#"]})')),
+    "queue": (route('queue="orders"'), consumer('source=Source(queue="orders")')),
+    "stream": (route('stream="orders"'), consumer('source=Source(stream="orders")')),
+    "bound queue": (route('exchange="shop"'), consumer('source=Source(queue="orders")')),
+    "second topic": ({"[Order]": '[Order, (Order, "eu")]'}, {}),
+    "other type": ({"[Order]": '[Order, "refund"]'}, {}),
+    "ignored type": (
+        route('topic="order"') | {"[Order]": '[Order, "refund"]'},
+        consumer('errors={UnknownType: "ignore"}'),
+    ),
+}
+
+
+@pytest.mark.parametrize("name", FAILING)
+def test_a_breaking_change_fails(services, name):
+    producer, consumer, text = FAILING[name]
+    services.publish(producer)
+
+    ended = services.rehearse(consumer)
+
+    assert ended.code == 1
+    assert text in ended.out + ended.err
+
+
+@pytest.mark.parametrize("name", WARNING)
+def test_a_probable_break_is_a_warning(services, name):
+    producer, consumer, code = WARNING[name]
+    services.publish(producer)
+
+    ended = services.rehearse(consumer, "--json")
+
+    assert ended.code == 0
+    assert [warning["code"] for warning in ended.json["warnings"]] == [code]
+    assert services.rehearse(consumer, "--strict").code == 1
+
+
+@pytest.mark.parametrize("name", HARMLESS)
+def test_a_harmless_change_passes(services, name):
+    producer, consumer = HARMLESS[name]
+    services.publish(producer)
+
+    ended = services.rehearse(consumer, "--strict")
+
+    assert ended.code == 0, ended.out + ended.err
+    assert " ok " in ended.out
+
+
+def test_ignore_ends_the_warning_for_another_systems_type(services):
+    services.publish()
+
+    assert services.rehearse(WARNING["no sender"][1], "--strict", "--ignore", "refund").code == 0
+
+
+def test_a_tenants_topic_reaches_only_a_consumer_for_tenants(services):
+    settings = 'Settings(outboxes={"acme": "sqlite:///acme.db"}, routes=(Route(per_outbox=True),), '
+    services.publish(
+        {
+            'Postroom.from_url("sqlite:///shop.db", broker="memory:", ': f"Outboxes({settings}",
+            "])": "]))",
+        }
+    )
+
+    assert "{outbox}.order" in services.document.read_text()
+    assert "not_received" in services.rehearse().out
+    assert services.rehearse({"on(Order)": 'on(Order, topic="acme.order")'}, "--strict").code == 0
+
+
+@pytest.mark.parametrize("encoding", ["utf-8-sig", "utf-16"])
+def test_a_file_that_windows_saved_is_read(services, encoding):
+    services.publish()
+    services.document.write_text(services.document.read_text(), encoding, newline="\r\n")
+
+    assert services.rehearse().code == 0
+
+
+@pytest.mark.parametrize(
+    ("old", "new", "error"),
+    [
+        ('"asyncapi"', "asyncapi", "not JSON"),
+        ('"x-postroom-format"', '"x-other"', "not an AsyncAPI document of Postroom"),
+        ('"x-postroom-format": 1', '"x-postroom-format": 2', "upgrade Postroom"),
+        ("#/components/messages/", "http://127.0.0.1:9/", "is outside the document"),
+        ("#/components/messages/", "#/channels/order/messages/", "refers to itself"),
+        ("#/components/messages/", "#/nowhere/", "does not exist"),
+        ('"x-revision": 1', '"x-revision": []', "at `$.x-revision`"),
+        ('"x-topic"', '"x-queue": "", "x-topic"', "is empty"),
+        ('"operations"', '"other"', "does not exist"),
+    ],
+)
+def test_a_malformed_document_is_a_clear_error(services, old, new, error):
+    services.publish()
+    services.document.write_text(services.document.read_text().replace(old, new))
+
+    ended = services.rehearse()
+
+    assert ended.code == 2
+    assert "shop.json: " in ended.err
+    assert error in ended.err
+
+
+def test_a_documents_text_is_only_printed(services):
+    services.publish()
+    document = json.loads(services.document.read_text())
+    document["components"]["messages"]["order"] |= {"x-unchecked": "\x1b[2J", "x-key": "this:s"}
+    services.document.write_text(json.dumps(document))
+
+    ended = services.rehearse()
+
+    assert "was not fully checked" in ended.err
+    assert "\x1b" not in ended.err
+    assert "this" not in sys.modules
