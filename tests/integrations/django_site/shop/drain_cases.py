@@ -9,7 +9,13 @@ from django.test import TestCase, override_settings
 
 from postroom.errors import SettingsError
 from postroom.integrations.django import DjangoConsumer, put, task
-from postroom.integrations.django.testing import drain, eager, outbox_events, outbox_messages
+from postroom.integrations.django.testing import (
+    assert_declared,
+    drain,
+    eager,
+    outbox_events,
+    outbox_messages,
+)
 from shop.billing import Billed, Placed, billing
 from shop.models import Invoice
 
@@ -143,3 +149,17 @@ class PublishedTests(TestCase):
 
         with warnings.catch_warnings(action="error"):
             assert drain(billing, search) == 1
+
+
+class DeclarationTests(TestCase):
+    @override_settings(POSTROOM={"sends": ["shop.billing:Placed"]})
+    def test_sends_must_have_each_published_type(self):
+        place("1")
+        bill.defer("1")
+        assert_declared()
+
+        with transaction.atomic():
+            put(Billed("1"))
+
+        with pytest.raises(AssertionError, match="billed was put, but is not declared"):
+            assert_declared()
