@@ -27,7 +27,7 @@ class Sent(NamedTuple):
 def sent_types(settings: Settings) -> list[Sent]:
     """Import the classes that `sends` names; those that only local consumers get are left out."""
     routes = Routes(settings.routes)
-    sent = []
+    sent = {}
     for entry in settings.sends:
         given, topic = entry if isinstance(entry, tuple) else (entry, None)
         cls, declared = _described(given)
@@ -36,8 +36,8 @@ def sent_types(settings: Settings) -> list[Sent]:
             raise SettingsError(f"sends: no route matches {declared.name}; add it to a route")
         if route.uses_broker:
             topic = topic or declared.topic or route.topic or declared.name
-            sent.append(Sent(cls, declared, route, topic))
-    return list(dict.fromkeys(sent))
+            sent[cls, declared.name, topic] = Sent(cls, declared, route, topic)
+    return list(sent.values())
 
 
 def _described(given: Any) -> tuple[type | None, MessageType]:
@@ -86,7 +86,7 @@ def _difference_from_class(message: Message, entry: Sent) -> str | None:
     cls, declared = entry.cls, entry.declared
     if cls is None or not has_schema(cls) or message.broker_fields.tombstone:
         return None
-    other_class = f"was not put as a {cls.__name__}; add its class to `sends`"
+    other_class = f"was not put as a {cls.__name__}; put one, or declare what was put in `sends`"
     if revision_of(message) != declared.revision:
         return other_class
     try:

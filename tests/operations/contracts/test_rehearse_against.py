@@ -98,7 +98,31 @@ CODEC = {
     'key="customer"': "codec=Codec(encode=lambda *_: 1 / 0, decode=lambda _: 1 / 0, blocking=True)"
 }
 
+NO_COUPON_IF_LOST = "def __post_init__(self): assert self.state != 'lost' or self.coupon is None"
+FILLS_COUPON = "def __post_init__(self): self.coupon = self.coupon or str(uuid4())"
+ONE_CONTACT = (
+    "phone: str | None = None\n"
+    "    def __post_init__(self): assert (self.coupon is None) != (self.phone is None)"
+)
+AS_ATTRS = {
+    "@dataclass\nclass Order": "@attrs.define\nclass Order",
+    "import msgspec": "import attrs",
+}
+CURRENCIES = (
+    "currency: str = attrs.field(default='EUR', validator=attrs.validators.in_(['EUR', 'CHF']))"
+)
+
 FAILING = {
+    "member with a condition": (
+        {'"paid"': '"paid", "lost"', "#FIELD": NO_COUPON_IF_LOST},
+        {},
+        'state = "lost"',
+    ),
+    "validator of attrs": (
+        AS_ATTRS | {"#FIELD": CURRENCIES},
+        {"#FIELD": "currency: Literal['EUR'] = 'EUR'"},
+        'currency = "CHF"',
+    ),
     "removed field": ({"    number: int\n": ""}, {}, "missing required field `number`; example: {"),
     "new member": ({'"paid"': '"paid", "lost"'}, {}, 'example: state = "lost"'),
     "null": ({"sku: str": "sku: str | None"}, {}, "example: lines[].sku = null"),
@@ -139,6 +163,11 @@ FAILING = {
     "only a codec": (CODEC, CODEC, "its codec may need a server"),
 }
 WARNING = {
+    "upcaster omits a field": (
+        {},
+        REVISION_2 | {"#CODE": UPCASTER["#CODE"].replace("{'serial'", "{'coupon': None, 'serial'")},
+        "lost_field",
+    ),
     "key": ({'key="customer"': 'key="number"'}, {}, "changed_key"),
     "no key": ({', key="customer"': ""}, {}, "changed_key"),
     "version": ({}, {'key="customer"': 'key="customer", version="number"'}, "changed_key"),
@@ -154,6 +183,10 @@ WARNING = {
     "dropped": ({'"paid"': '"lost"'}, consumer('errors={Undecodable: "ignore"}'), "dropped"),
 }
 HARMLESS = {
+    "route with a list": (route('types=["ord*"]'), {}),
+    "one of two fields": ({"#FIELD": ONE_CONTACT}, {"#FIELD": ONE_CONTACT}),
+    "filled in": ({"#FIELD": FILLS_COUPON}, {"coupon: str | None = None": "coupon: str"}),
+    "unrelated texts": ({"#FIELD": "channel: str = 'web'"}, {"#FIELD": "gift: str | None = None"}),
     "nothing": ({}, {}),
     "new field": ({"#FIELD": "gift: bool = False"}, {}),
     "new default": ({}, {"#FIELD": "gift: bool = False"}),
@@ -224,6 +257,32 @@ def test_ignore_ends_the_warning_for_another_systems_type(services):
     services.publish()
 
     assert services.rehearse(WARNING["no sender"][1], "--strict", "--ignore", "refund").code == 0
+
+
+def test_ignore_accepts_a_field_that_only_looks_renamed(services):
+    services.publish({"#FIELD": "channel: str = 'web'"})
+    unrelated = {"#FIELD": "language: str = 'en'"}
+
+    assert "add --ignore order:language" in services.rehearse(unrelated, "--strict").err
+    assert services.rehearse(unrelated, "--strict", "--ignore", "order:language").code == 0
+
+
+def test_a_validators_unknown_values_are_noted(services):
+    services.publish({"#FIELD": "def __post_init__(self): assert self.customer in {'EUR', 'X'}"})
+
+    ended = services.rehearse({}, "--strict")
+
+    assert ended.code == 0
+    assert "a validator of the producer allows unknown values of customer" in ended.err
+
+
+def test_a_value_that_the_class_fills_in_stays_out_of_the_document(services):
+    services.publish({"#FIELD": FILLS_COUPON})
+    first = services.document.read_text()
+
+    services.publish({"#FIELD": FILLS_COUPON})
+
+    assert services.document.read_text() == first
 
 
 def test_a_tenants_topic_reaches_only_a_consumer_for_tenants(services):

@@ -76,7 +76,9 @@ def rehearse(
     if against:
         result = _rehearse_documents(context, named, against, ignore or ())
         _print_documents(result, as_json=as_json)
-        is_failed = result.failures or _is_empty(result) or (strict and _has_warning(result))
+        if is_refused := strict and _has_warning(result):
+            eprint("--strict fails for the warnings above")
+        is_failed = result.failures or _is_empty(result) or is_refused
         raise typer.Exit(Exit.PROBLEM if is_failed else 0)
     consumers = chosen_consumers(context, named)
 

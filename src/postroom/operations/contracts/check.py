@@ -56,9 +56,11 @@ def rehearse_contracts(
     rows: list[RehearsedType] = []
     notices: list[Notice] = []
     for consumer in (consumer for consumer in consumers if consumer.broker):
-        check = _ConsumerCheck(consumer.within(Routes(settings.routes), limits=settings.limits))
+        check = _ConsumerCheck(
+            consumer.within(Routes(settings.routes), limits=settings.limits), ignore
+        )
         check.run(kept)
-        check.report_handlers_without_sender([*ignore, *own_types])
+        check.report_handlers_without_sender(own_types)
         rows += check.rows
         notices += check.notices
     if not rows:
@@ -69,8 +71,9 @@ def rehearse_contracts(
 
 
 class _ConsumerCheck:
-    def __init__(self, consumer: Consumer) -> None:
+    def __init__(self, consumer: Consumer, ignore: Collection[str]) -> None:
         self._consumer = consumer
+        self._ignore = ignore
         self._matched: list[Registration] = []
         self.rows: list[RehearsedType] = []
         self.notices: list[Notice] = []
@@ -98,11 +101,12 @@ class _ConsumerCheck:
                 error = f"{sent}, but {self._consumer.name} reads {self._sources()}"
                 self._add(contract.empty, "not_received", error)
 
-    def report_handlers_without_sender(self, known: Collection[str]) -> None:
-        """`known` are the types and patterns that need no document."""
+    def report_handlers_without_sender(self, own_types: Collection[str]) -> None:
+        """The types that its own application sends need no document."""
         for registration in published_handlers(self._consumer):
             name = registration.types[0]
-            if registration not in self._matched and not matches_glob(known, name):
+            has_sender = registration in self._matched or name in own_types
+            if not has_sender and not matches_glob(self._ignore, name):
                 text = (
                     f"{self._consumer.name} handles {name}, which no document sends; correct the "
                     "name, add its producer's document, or leave it out with --ignore"
@@ -222,6 +226,12 @@ class _ConsumerCheck:
             return False
         if described.unchecked or not described.examples:
             self._warn(contract, "not_checked", described.unchecked or "it has no example")
+        if described.validated:
+            text = (
+                "a validator of the producer allows unknown values of "
+                f"{', '.join(described.validated)}; if they are few, list them as `examples`"
+            )
+            self._warn(contract, "not_checked", text, "note")
         return bool(described.examples)
 
     def _decode(self, registration: Registration, message: Message, data: Any = ...) -> object:
@@ -301,11 +311,17 @@ class _ConsumerCheck:
         payloads = [json.loads(message.payload) for message, _, _ in decoded]
         decode = partial(self._decode, registration, example)
         for path, candidates, is_likely in renamed_fields(payloads, registration.into, decode):
-            names = " or ".join(candidates)
-            text = f"the field {path} is never sent, and {names} is sent but not read"
-            if is_likely:
+            subject = f"{example.type}:{path}"
+            if matches_glob(self._ignore, subject):
+                continue
+            accept = f"if that is intended, add --ignore {subject}"
+            text = f"the field {path} is never sent, and {' or '.join(candidates)} is not read"
+            if not candidates:
+                text = f"the field {path} is sent but keeps its default; check upcasters"
+                self._warn(contract, "lost_field", f"{text}, or {accept}")
+            elif is_likely:
                 fix = "so it was probably renamed; read the new name, or add an upcaster"
-                self._warn(contract, "renamed_field", f"{text}, {fix}")
+                self._warn(contract, "renamed_field", f"{text}, {fix}, or {accept}")
             else:
                 self._warn(contract, "unsent_field", text, "note")
 

@@ -129,7 +129,7 @@ class Document:
     def _add_payload(self, key: str, cls: Any, mode: Literal["sent", "received"]) -> str | None:
         """Add the schema and the examples; return what they do not cover."""
         if cls is None:
-            return "it has no class, and so no schema or example"
+            return "it has no schema or example; if it has a class, declare it as MODULE:CLASS"
         if not has_schema(cls) or (mode == "received" and getattr(codec_of(cls), "decode", None)):
             return "its codec decides the bytes, so it has no schema or example"
         try:
@@ -143,6 +143,8 @@ class Document:
         examples = Examples(cls)
         if examples.messages:
             self._messages[key]["examples"] = examples.messages
+        if examples.limited:
+            self._messages[key]["x-validated"] = list(examples.limited)
         if not examples.refused:
             return None
         return (

@@ -26,6 +26,7 @@ ABSENT = object()
 _MAX_TRIES = 3000
 _UNBOUNDED_ITEMS = 12
 _MAX_ITEMS = 200
+_ANNOTATIONS = frozenset({"description", "examples"})
 
 
 class _Place(NamedTuple):
@@ -50,9 +51,14 @@ class Examples:
         self._cls = cls
         schema = ClassSchema(cls, "complete")
         self._definitions = schema.definitions
-        self.refused: dict[str, None] = {}
-        """The fields with a type for which the class accepted no value."""
+        self._has_value: dict[tuple[str, str], bool] = {}
+        """By field and type: whether the class has accepted a value."""
+        self.limited: dict[str, None] = {}
+        """The fields of which a validator has refused an enum member, or any free text."""
         values = self._variants(_Place(schema.root, cls.__name__), ABSENT, self._error_of)
+        refused = (name for (name, _), has_value in self._has_value.items() if not has_value)
+        self.refused = list(dict.fromkeys(refused))
+        """The fields with a type for which the class accepted no value."""
         by_payload = {message.payload: message for message in map(self._encoded, values)}
         self.messages = list(by_payload.values())
 
@@ -63,10 +69,11 @@ class Examples:
 
     def _error_of(self, data: object) -> str | None:
         try:
-            self._encoded(data)
+            payload = self._encoded(data).payload
         except Exception as error:  # noqa: BLE001 - a validator may raise anything
             return repr(error)
-        return None
+        # Such a value may be a secret, or differ in each run.
+        return "it fills in a value" if _is_filled_in(data, json.loads(payload)) else None
 
     def _branches(self, place: _Place) -> list[_Place]:
         """Return the members of a union, with null last, or else the place's own type."""
@@ -118,10 +125,14 @@ class Examples:
                 accepted = [value for group in choices for value in _first(group, error_of)]
             else:
                 is_known = len(branches) == 1 and valid is not ABSENT
-                start = valid if is_known else self._repaired(branch, error_of)
+                start = valid if is_known else self._repaired(branch, error_of, self._usual(branch))
                 accepted = [] if start is ABSENT else self._containers(branch, start, error_of)
-            if not accepted and branch.schema.get("type") != "null":
-                self.refused[branch.name] = None
+            if branch.schema.get("type") != "null":
+                field = branch.name, repr(branch.schema)
+                self._has_value[field] = bool(accepted) or self._has_value.get(field, False)
+            is_free_text = _without_annotations(branch.schema) == {"type": "string"}
+            if accepted and is_free_text and error_of(branch.name) and error_of("x" * 16):
+                self.limited[branch.name] = None
             variants += accepted
         return list({repr(value): value for value in variants}.values())
 
@@ -130,6 +141,7 @@ class Examples:
         if parts is None:
             return self._collections(place, start, error_of)
         columns = {}
+        conditional: list[Any] = []
         siblings = Counter[str]()
         for step, part in parts.items():
             valid = start[step] if step in _steps(start) else ABSENT
@@ -137,12 +149,45 @@ class Examples:
             variants = self._variants(part, valid, error_of_part)
             if isinstance(step, str) and step not in place.schema.get("required", ()):
                 variants += _first((ABSENT,), error_of_part)
+            conditional += self._conditional(place, start, step, variants, error_of)
             # Fields of one type are shifted, so that each is once above and once below the next.
             kind = str((part.schema.get("type"), part.schema.get("format")))
             shift = siblings[kind] % max(len(variants), 1)
             siblings[kind] += 1
             columns[step] = [*variants[shift:], *variants[:shift]][::-1]
-        return [start, *_combined(start, columns, error_of)]
+        return [start, *_combined(start, columns, error_of), *conditional]
+
+    def _conditional(
+        self, place: _Place, start: Any, step: object, covered: list[Any], error_of: ErrorOf
+    ) -> Iterator[Any]:
+        """Yield the values of a field that are valid only if other fields change with it."""
+        schema = place.schema
+        if step not in schema.get("properties", ()):
+            return
+        for branch in self._branches(place.inner(schema["properties"][step], str(step))):
+            is_closed = "enum" in branch.schema or branch.schema.get("type") in {"null", "boolean"}
+            if is_closed:
+                members = [group[0] for group in edge_values(branch.schema, branch.name)]
+                wanted = [{"const": member} for member in members if member not in covered]
+            else:
+                wanted = (
+                    []
+                    if self._has_value.get((branch.name, repr(branch.schema)))
+                    else [branch.schema]
+                )
+            for fixed in wanted:
+                narrowed = place.inner(
+                    schema | {"properties": schema["properties"] | {step: fixed}}
+                )
+                first = _with(start, step, self._usual(branch.inner(fixed)))
+                row = self._repaired(narrowed, error_of, first)
+                if row is not ABSENT:
+                    error_of_part = partial(_error_with, error_of, row, step)
+                    values = self._variants(branch.inner(fixed), row[step], error_of_part)
+                    yield from (_with(row, step, value) for value in values)
+                    self._has_value[branch.name, repr(branch.schema)] = True
+                elif "enum" in branch.schema:
+                    self.limited[branch.name] = None
 
     def _collections(self, place: _Place, start: Any, error_of: ErrorOf) -> list[Any]:
         """Return lists or maps: an empty one, a long one, and some with each variant of an item."""
@@ -162,10 +207,10 @@ class Examples:
         empty = _first((type(start)(),), error_of)
         return [start, *separate, *empty, *_first(tuple(long), error_of)]
 
-    def _repaired(self, place: _Place, error_of: ErrorOf) -> Any:
+    def _repaired(self, place: _Place, error_of: ErrorOf, first: object) -> Any:
         """Change one value at a time until the validators accept it; ABSENT if they never do."""
         order = count()
-        waiting = [(0, next(order), iter([self._usual(place)]))]
+        waiting = [(0, next(order), iter([first]))]
         errors: set[str] = set()
         tries = 0
         while waiting and tries < _MAX_TRIES:
@@ -201,6 +246,19 @@ class Examples:
                 yield from ({key: item} for key in keys for item in value.values())
             if parts is None:
                 yield type(value)()
+
+
+def _is_filled_in(given: object, written: object) -> bool:
+    """Return whether the class has replaced an empty value with one of its own."""
+    if isinstance(given, dict) and isinstance(written, dict) and given:
+        return any(_is_filled_in(value, written.get(name)) for name, value in given.items())
+    if isinstance(given, list) and isinstance(written, list) and given:
+        return any(map(_is_filled_in, given, written))
+    return given in (None, "", [], {}) and bool(written)
+
+
+def _without_annotations(schema: Schema) -> Schema:
+    return {keyword: value for keyword, value in schema.items() if keyword not in _ANNOTATIONS}
 
 
 def _is_container(schema: Schema) -> bool:

@@ -45,17 +45,18 @@ class Unsent(NamedTuple):
 
     path: str
     candidates: list[str]
+    """Empty if it is sent under its own name, and is lost on the way, as in an upcaster."""
     is_likely: bool
-    """Whether the names are similar, or the consumer ignores no other field beside it."""
+    """Whether the names are similar, or else the types are, and no other field is ignored."""
 
 
 def renamed_fields(payloads: Sequence[Any], cls: Any, decode: Decode) -> Iterator[Unsent]:
     """Yield the consumer's fields that a sent field would fill if it had their name."""
     definitions = ClassSchema(cls, "received").definitions.values()
     optional = {
-        name: None
+        name: {"type": "null"} in part.get("anyOf", ())
         for schema in definitions
-        for name in schema.get("properties", ())
+        for name, part in schema.get("properties", {}).items()
         if name not in schema.get("required", ())
     }
     if not optional:
@@ -68,6 +69,9 @@ def renamed_fields(payloads: Sequence[Any], cls: Any, decode: Decode) -> Iterato
     sent = list({path: None for payload in payloads for path in _paths(payload, ())})
     unread = [path for path in sent if results(path, None) == events]
     ignored = [path for path in unread if path[:-1] not in unread]
+    for path in (path for path in ignored if path[-1] in optional):
+        if _is_lost(path, payloads, [decode(payload) for payload in payloads]):
+            yield Unsent(".".join(path), [], is_likely=True)
     for parent in dict.fromkeys(path[:-1] for path in ignored):
         names = [path[-1] for path in ignored if path[:-1] == parent]
         fitting = {
@@ -78,8 +82,27 @@ def renamed_fields(payloads: Sequence[Any], cls: Any, decode: Decode) -> Iterato
         unsent = {wanted: candidates for wanted, candidates in fitting.items() if candidates}
         for wanted, candidates in unsent.items():
             similar = [name for name in candidates if _are_similar(name, wanted)]
-            is_likely = bool(similar) or len(names) <= len(unsent)
+            has_null = {None in _values(payloads, (*parent, name)) for name in candidates}
+            is_only_one = len(names) <= len(unsent) and optional[wanted] in has_null
+            is_likely = bool(similar) or is_only_one
             yield Unsent(".".join((*parent, wanted)), similar or candidates, is_likely)
+
+
+def _is_lost(path: _Path, payloads: Sequence[Any], events: list[object]) -> bool:
+    """Return whether the sent values differ, while the event's field of that name does not."""
+    parts = (part for event in events for part in walk(event, ""))
+    read = {repr(value) for at, value in parts if re.sub(r"\[\d+\]", "", at[1:]) == ".".join(path)}
+    return len(read) == 1 and len(set(map(repr, _values(payloads, path)))) > 1
+
+
+def _values(value: object, path: _Path) -> list[object]:
+    if not path:
+        return [value]
+    if isinstance(value, dict):
+        return _values(value[path[0]], path[1:]) if path[0] in value else []
+    return (
+        [each for item in value for each in _values(item, path)] if isinstance(value, list) else []
+    )
 
 
 def _fills(renamed: list[object], original: list[object]) -> bool:

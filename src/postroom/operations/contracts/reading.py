@@ -50,6 +50,7 @@ class _Message(msgspec.Struct):
     key: str | None = field(name="x-key", default=None)
     version: str | None = field(name="x-version", default=None)
     unchecked: str | None = field(name="x-unchecked", default=None)
+    validated: list[str] = field(name="x-validated", default_factory=list)
     examples: list[_Example] = []
 
 

@@ -124,6 +124,12 @@ class ClassSchema:
             fields = [field for field in fields if not field.name.startswith("_")]
         tag = {} if getattr(kind, "tag", None) is None else {kind.tag_field: {"const": kind.tag}}
         properties = tag | {field.encode_name: self._of(field.type) for field in fields}
+        for attribute in getattr(kind.cls, "__attrs_attrs__", ()):
+            options = getattr(attribute.validator, "options", None)  # of `validators.in_`
+            if isinstance(options, list | tuple | set | frozenset) and all(
+                type(each) in {str, int} for each in options
+            ):
+                properties[attribute.name] = {"enum": sorted(options, key=repr)}
         required = [*tag, *(field.encode_name for field in fields if self._requires(kind, field))]
         if isinstance(kind, types.NamedTupleType) or getattr(kind, "array_like", False):
             return _tuple(list(properties.values()), len(required))
