@@ -6,6 +6,7 @@ import sqlite3
 import subprocess
 import sys
 from contextlib import closing, suppress
+from functools import partial
 from typing import Annotated
 
 import pytest
@@ -129,17 +130,84 @@ def test_a_rollback_discards_only_the_work_since_the_last_commit(place, app, cap
 
 @pytest.mark.parametrize("end", ["rollback", "close"])
 @pytest.mark.parametrize("is_queued", [True, False])
-def test_a_put_that_is_discarded_without_its_commit_is_logged(
-    simple, local, caplog, end, is_queued
-):
-    with local.begin(savepoint_commits=True) as session:
+def test_a_put_that_is_discarded_without_its_commit_fails_the_block(simple, local, end, is_queued):
+    def work():
+        with local.begin(savepoint_commits=True) as session:
+            create(session, "a")
+            (local if is_queued else local.sync_outbox).put(session, OrderPlaced("a"))
+            getattr(session, end)()
+
+    with pytest.raises(NoTransaction, match=r"test_savepoint_block.py:.* Call commit\(\) after"):
+        work()
+
+    assert (simple.orders(), simple.keys()) == ([], [])
+
+
+def import_orders(session, put, *, commits_puts):
+    for key in "abac":
+        session.expunge_all()
+        try:
+            create(session, key)
+        except sa.exc.IntegrityError:
+            session.rollback()
+            continue
+        put(OrderPlaced(key))
+        if commits_puts:
+            session.commit()
+
+
+def test_a_loop_that_skips_duplicates_must_commit_its_puts(place, app):
+    def work(*, commits_puts):
+        with app.begin(savepoint_commits=True) as session:
+            import_orders(session, partial(app.put, session), commits_puts=commits_puts)
+
+    with pytest.raises(NoTransaction, match="the block is rolled back"):
+        work(commits_puts=False)
+    work(commits_puts=True)
+
+    assert (place.orders(), place.keys()) == (["a", "b", "c"], ["a", "b", "c"])
+
+
+@pytest.mark.parametrize("commits_puts", [False, True])
+def test_the_same_loop_in_a_handler_gets_a_warning(local, caplog, commits_puts):
+    local.consumer("tasks", broker=None, savepoint_commits=True)
+
+    @local.task
+    def run_import(context):
+        import_orders(context.connection, context.put, commits_puts=commits_puts)
+
+    with Harness(local) as harness:
+        with local.begin() as session:
+            run_import.defer(session)
+        harness.drain()
+        keys = [event.order_id for event in harness.of(OrderPlaced)]
+
+    assert keys == (["a", "b", "c"] if commits_puts else ["a", "c"])
+    assert ("a message is not sent: the put at" in caplog.text) is not commits_puts
+
+
+def test_a_failed_inner_block_does_not_drop_the_outer_put_silently(simple, local):
+    def work():
+        with local.begin(savepoint_commits=True) as session:
+            create_and_put(local, session, "a")
+            with suppress(KeyError), local.begin(session, savepoint_commits=True):
+                create(session, "b")
+                raise KeyError
+
+    with pytest.raises(NoTransaction, match="the block is rolled back"):
+        work()
+
+    assert (simple.orders(), simple.keys()) == ([], [])
+
+
+def test_a_put_before_the_blocks_first_commit_may_be_rolled_back(simple, local, local_sessions):
+    with local_sessions() as session:
         create(session, "a")
-        (local if is_queued else local.sync_outbox).put(session, OrderPlaced("a"))
-        getattr(session, end)()
+        with local.begin(session, savepoint_commits=True):
+            local.put(session, OrderPlaced("b"))
+            session.rollback()
 
     assert (simple.orders(), simple.keys()) == (["a"], [])
-    assert caplog.messages[-1].startswith(f"the put at {__file__}:")
-    assert "Call commit() after the put" in caplog.messages[-1]
 
 
 @pytest.mark.parametrize("close_resets_only", [True, False])

@@ -10,8 +10,8 @@ import inspect
 import logging
 import sys
 from collections.abc import Iterable, Iterator, Sequence
-from contextlib import suppress
-from dataclasses import dataclass
+from contextlib import contextmanager, suppress
+from dataclasses import dataclass, field
 from functools import partial
 from itertools import dropwhile, takewhile
 from types import FrameType
@@ -36,8 +36,8 @@ _SESSION = "_postroom_session"
 """Of a connection: a reference to the session that has opened it after a commit."""
 _USER = "_postroom_user"
 """The same, also if the session has only joined the connection."""
-IN_BLOCK = "postroom.late_puts"
-"""The key in `Session.info` of the late puts in a producer's block with `savepoint_commits`."""
+_IN_SAVEPOINTS = "postroom.late_puts"
+"""The key in `Session.info` of the innermost `SavepointPuts`."""
 _committed = WeakKeyDictionary[object, "ref[_Watch] | None"]()
 """The pool's checkouts that have committed, each with the watch of its connection."""
 
@@ -48,6 +48,44 @@ class LastCommit:
 
     logs_late_puts: bool
     """False within an outer transaction, and once the session has written something else."""
+
+
+@dataclass(slots=True)
+class SavepointPuts:
+    """The puts that directly follow a commit which `savepoint_commits` has made a savepoint."""
+
+    has_committed: bool = False
+    waiting: set[LatePut] = field(default_factory=set)
+    discarded: set[LatePut] = field(default_factory=set)
+    """By a rollback or a close, which has left that commit without its message."""
+
+    def describe_discarded(self) -> str:
+        """Return the cause and the fix."""
+        puts = sorted({f"{put.line} ({', '.join(sorted(put.types))})" for put in self.discarded})
+        return (
+            f"the put at {' and '.join(puts)} followed a commit under savepoint_commits, and a "
+            "rollback() or close() discarded it, but not that commit. Call commit() after the put; "
+            "if it belongs to the work that was rolled back, put it after that work's first change"
+        )
+
+
+@contextmanager
+def watching_savepoints(session: Session) -> Iterator[SavepointPuts]:
+    """Collect the session's discarded late puts during the block."""
+    enclosing = session.info.get(_IN_SAVEPOINTS)
+    puts = session.info[_IN_SAVEPOINTS] = SavepointPuts()
+    try:
+        yield puts
+    finally:
+        del session.info[_IN_SAVEPOINTS]
+        if enclosing is not None:
+            session.info[_IN_SAVEPOINTS] = enclosing
+
+
+def ignore_last_commit(session: Session) -> None:
+    """Note that it was Postroom's own, so no put belongs to it."""
+    if (puts := session.info.get(_IN_SAVEPOINTS)) is not None:
+        puts.has_committed = False
 
 
 class _Call(NamedTuple):
@@ -187,8 +225,9 @@ def _add(target: Session | Connection, store: object, messages: Iterable[Message
     )
     if capture is not None:
         capture.put_late(put)
-    if isinstance(target, Session) and IN_BLOCK in target.info:
-        target.info[IN_BLOCK].add(put)
+    puts = target.info.get(_IN_SAVEPOINTS) if isinstance(target, Session) else None
+    if puts is not None and puts.has_committed and savepoint is None:
+        puts.waiting.add(put)
 
 
 # Telling a failure from a forgotten commit
@@ -293,6 +332,9 @@ def _on_commit(session: Session) -> None:
         _forget(session)
         is_within_outer = any(map(Connection.in_transaction, connections_of(session)))
         setattr(session, _COMMIT, LastCommit(logs_late_puts=not is_within_outer))
+        if (puts := session.info.get(_IN_SAVEPOINTS)) is not None:
+            puts.has_committed = True
+            puts.waiting.clear()
 
 
 @event.listens_for(Session, "after_rollback")
@@ -304,7 +346,12 @@ def _on_rollback(session: Session) -> None:
 @event.listens_for(Session, "after_transaction_end")
 def _on_end(session: Session, transaction: SessionTransaction) -> None:
     watch = getattr(session, _WATCH, None)
-    if watch is None or not watch.calls or transaction.parent is not None:
+    if watch is None or transaction.parent is not None:
+        return
+    if (puts := session.info.get(_IN_SAVEPOINTS)) is not None:
+        puts.discarded |= puts.waiting
+        puts.waiting.clear()
+    if not watch.calls:
         return
     for connection, _, owns_transaction, _ in transaction._connections.values():  # noqa: SLF001
         if not owns_transaction:  # the rows are still there, for the connection's owner to commit

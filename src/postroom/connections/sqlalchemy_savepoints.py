@@ -6,6 +6,7 @@ keeps its class, listeners and `info`, and its place in a scoped session.
 """
 # ruff: noqa: SLF001
 
+import logging
 from collections.abc import AsyncIterator, Callable, Iterator
 from contextlib import asynccontextmanager, contextmanager, suppress
 from functools import partial
@@ -16,6 +17,7 @@ from sqlalchemy.orm import Session, SessionTransaction
 from sqlalchemy.util import greenlet_spawn
 
 from postroom.connections.commit_guard import ENDED
+from postroom.connections.late_puts import ignore_last_commit, watching_savepoints
 from postroom.connections.sqlalchemy import begin_on_sqlite, begin_writing_on_sqlite
 from postroom.connections.sqlalchemy_sessions import (
     outer_transactions,
@@ -23,6 +25,8 @@ from postroom.connections.sqlalchemy_sessions import (
     sync_target,
 )
 from postroom.errors import NoTransaction
+
+_log = logging.getLogger("postroom.outbox")
 
 
 def unsuitable(connection: object) -> str | None:
@@ -35,16 +39,17 @@ def unsuitable(connection: object) -> str | None:
 
 @asynccontextmanager
 async def savepoint_commits(
-    connection: object, *, awaited: bool, ended: str = ENDED
+    connection: object, *, awaited: bool, ended: str = ENDED, refuses_discards: bool = False
 ) -> AsyncIterator[None]:
     """Surround a handler or a block; what it leaves uncommitted is kept if it returns.
 
-    `ended` is the error for a transaction that was ended in another way.
+    `ended` is the error for a transaction that was ended in another way. A put that is discarded
+    without the commit before it is an error with `refuses_discards`, and otherwise a warning.
     """
     session: Session = sync_target(connection)
     run = greenlet_spawn if awaited else _call
     close_state = session._close_state
-    with _transaction_set_aside(session, ended):
+    with _transaction_set_aside(session, ended), watching_savepoints(session) as puts:
         try:
             yield
             session._close_state = close_state  # `close_resets_only=False` makes a close final
@@ -54,6 +59,10 @@ async def savepoint_commits(
             with suppress(Exception):  # the consumer's own rollback follows
                 await run(session.rollback)
             raise
+    if puts.discarded and refuses_discards:
+        raise NoTransaction(f"the block is rolled back: {puts.describe_discarded()}")
+    if puts.discarded:
+        _log.warning("a message is not sent: %s", puts.describe_discarded())
 
 
 def keep_work_so_far(connection: object) -> None:
@@ -65,6 +74,7 @@ def keep_work_so_far(connection: object) -> None:
     is_implicit = session._trans_context_manager is None and not session.in_nested_transaction()
     if session.in_transaction() and is_implicit:
         session.commit()
+        ignore_last_commit(session)
 
 
 async def keep_work_so_far_async(connection: object) -> None:

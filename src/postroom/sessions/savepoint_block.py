@@ -1,7 +1,6 @@
 """The block of a producer in which a session's commits and puts become one transaction."""
 # ruff: noqa: SLF001
 
-import logging
 from collections.abc import AsyncIterator, Iterator
 from contextlib import AsyncExitStack, asynccontextmanager, contextmanager, suppress
 from functools import partial
@@ -14,8 +13,6 @@ from sqlalchemy.util import greenlet_spawn
 
 from postroom.connections.at_once import AtOnce
 from postroom.connections.await_check import current_check
-from postroom.connections.captures import LatePut
-from postroom.connections.late_puts import IN_BLOCK
 from postroom.connections.second_transactions import is_second_transaction
 from postroom.connections.sqlalchemy_savepoints import savepoint_commits
 from postroom.connections.sqlalchemy_sessions import outer_transactions
@@ -25,7 +22,6 @@ from postroom.sessions.outbox import SessionOutbox
 from postroom.sessions.pending import SET_ASIDE, SetAside
 from postroom.sessions.targets import AnySession, sync_session
 
-_log = logging.getLogger("postroom.outbox")
 _ENDED = (
     "the transaction of a block with savepoint_commits has ended early; in the block, call "
     "commit() and rollback() only on the session, and not on its connection"
@@ -33,10 +29,6 @@ _ENDED = (
 _REMOVED = (
     "remove() was called on the scoped session in a block with savepoint_commits, so later work "
     "was not part of its transaction; call close() there"
-)
-_DISCARDED = (
-    "the put at %s is not sent (%s): it followed a commit in a block with savepoint_commits, and a "
-    "rollback() or close() discarded it, but not that commit. Call commit() after the put"
 )
 
 
@@ -83,7 +75,7 @@ def _block(given: AnySession) -> Iterator[Any]:
             _transaction(session) as savepoint,
             _queues_set_aside(session, savepoint),
             _following_commits(session, savepoint),
-            AtOnce(savepoint_commits(session, awaited=False, ended=_ENDED)),
+            AtOnce(savepoint_commits(session, awaited=False, ended=_ENDED, refuses_discards=True)),
         ):
             try:
                 yield given
@@ -161,32 +153,16 @@ def _queues_set_aside(session: Session, savepoint: SessionTransaction) -> Iterat
 
 @contextmanager
 def _following_commits(session: Session, savepoint: SessionTransaction) -> Iterator[None]:
-    """Let the savepoint's rollback restore committed objects, and report discarded late puts."""
-    enclosing = session.info.get(IN_BLOCK)
-    late_puts = session.info[IN_BLOCK] = set[LatePut]()
-    discarded = set[LatePut]()
+    """Let the savepoint's rollback restore the objects that the block has committed."""
 
     def on_commit(_: Session) -> None:
         inner = session._transaction
         if inner is not None and inner.parent is None:
-            late_puts.clear()
             for name in ("_new", "_dirty", "_deleted", "_key_switches"):
                 getattr(savepoint, name).update(getattr(inner, name))
 
-    def on_end(_: Session, transaction: SessionTransaction) -> None:
-        if transaction.parent is None:
-            discarded.update(late_puts)
-            late_puts.clear()
-
     event.listen(session, "after_commit", on_commit)
-    event.listen(session, "after_transaction_end", on_end)
     try:
         yield
     finally:
         event.remove(session, "after_commit", on_commit)
-        event.remove(session, "after_transaction_end", on_end)
-        del session.info[IN_BLOCK]
-        if enclosing is not None:
-            session.info[IN_BLOCK] = enclosing
-    for line, types in {(put.line, put.types) for put in discarded}:
-        _log.warning(_DISCARDED, line, ", ".join(sorted(types)))
