@@ -209,6 +209,27 @@ def test_collected_events_get_no_other_blocks_headers(app, sessions):
         ]
 
 
+@pytest.mark.parametrize(("commits", "expected"), [("b", [None, None]), ("ab", ["a", "b"])])
+def test_an_object_that_was_loaded_before_the_blocks_gets_no_wrong_tenant(
+    app, sessions, commits, expected
+):
+    collecting(app, sessions)
+    with Harness(app) as harness, sessions() as session:
+        orders = {key: Order(key) for key in "ab"}
+        session.add_all(orders.values())
+        session.commit()
+        harness.clear()
+        session.scalars(sa.select(Order)).all()
+
+        for key, order in orders.items():
+            with chain_headers({"tenant": key}):
+                order.change()
+                if key in commits:
+                    session.commit()
+
+        assert [each.headers.get("tenant") for each in harness.messages] == expected
+
+
 def defer_each(app, task):
     with app.begin() as session:
         for key, tenant in TENANTS.items():

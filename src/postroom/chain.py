@@ -64,6 +64,8 @@ _AS_PREPARED: Block = {}
 """In place of a block: the messages have their chain headers already."""
 
 current_block = ContextVar[Block | None]("postroom_chain_headers", default=None)
+ended_blocks = ContextVar[Mapping[str, int] | None]("postroom_ended_blocks", default=None)
+"""By header: how many blocks that changed it have ended in this context."""
 _cause: ContextVar[Message | None] = ContextVar("postroom_cause", default=None)
 in_sensitive_batch = ContextVar("postroom_in_sensitive_batch", default=False)
 """Whether the current transaction handles a batch that has a sensitive message."""
@@ -84,7 +86,8 @@ def chain_headers(headers: Mapping[str, str | None]) -> Iterator[None]:
     for name, text in headers.items():
         if flaw := _flaw_of(name, text):
             raise InvalidMessage(flaw)
-    token = current_block.set(_merged(current_block.get() or {}, headers))
+    enclosing = current_block.get() or {}
+    token = current_block.set(_merged(enclosing, headers))
     try:
         yield
     finally:
@@ -95,6 +98,11 @@ def chain_headers(headers: Mapping[str, str | None]) -> Iterator[None]:
                 "a chain_headers block ended in another task or thread than it began in, so puts "
                 "may have missed its headers; in FastAPI, make the dependency `async def`"
             ) from None
+        counts = dict(ended_blocks.get() or {})
+        for name, text in headers.items():
+            if name not in enclosing or enclosing[name] != text:
+                counts[name] = counts.get(name, 0) + 1
+        ended_blocks.set(counts)
 
 
 class _InPlaceOfBlock:

@@ -56,8 +56,8 @@ from postroom.store import Writer, driver_of
 Bound = TypeVar("Bound", bound=Sessions)
 T = TypeVar("T")
 _OTHER_BLOCK = (
-    "its events lack headers, because they were collected outside the chain_headers block in which "
-    "it entered the session"
+    "its events lack headers, because a chain_headers block in which it may have changed ended "
+    "before they were collected"
 )
 
 TRANSACTION_LISTENERS = {

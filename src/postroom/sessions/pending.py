@@ -1,13 +1,13 @@
 """Track the messages that a session writes at commit, across savepoints and rollbacks."""
 
-from collections.abc import Callable, Hashable, Iterable, Iterator
+from collections.abc import Callable, Hashable, Iterable, Iterator, Mapping
 from dataclasses import dataclass
 from typing import Any, NamedTuple
 
 from sqlalchemy import inspect
 from sqlalchemy.orm import InstanceState, Session, SessionTransaction
 
-from postroom.chain import Block, current_block
+from postroom.chain import Block, current_block, ended_blocks
 from postroom.codecs.unique import Unique
 from postroom.errors import PutRefused
 from postroom.message import Message
@@ -54,6 +54,8 @@ class PendingMessages:
         self._tracked: dict[InstanceState[Any], object] = {}
         self._blocks: dict[InstanceState[Any], Block] = {}
         """The `chain_headers` in which a tracked object has entered the session, if any."""
+        self._ended_before: dict[InstanceState[Any], Mapping[str, int]] = {}
+        """The value of `ended_blocks` at that time, if any."""
         self.refusal: PutRefused | None = None
         """Why nothing can be put on the session's connection."""
         self.committing = 0
@@ -153,15 +155,26 @@ class PendingMessages:
         self._tracked[state] = instance
         if block := current_block.get():
             self._blocks[state] = block
+        if ended := ended_blocks.get():
+            self._ended_before[state] = ended
         for item in _stash(state).pop(self._key, ()):
             self.append(PendingMessage(item.message, owner, instance, encode=item.encode))
 
     def other_block_of(self, instance: object) -> Block | None:
-        """Return the block in which it entered the session, unless those headers still apply."""
-        block = self._blocks.get(_state(instance)) if self._blocks else None
-        if block is None or block.items() <= (current_block.get() or {}).items():
+        """Return other headers under which it may have recorded its events; None if none differ.
+
+        Those are of the block in which it entered the session, and of any that has ended since.
+        """
+        ended = ended_blocks.get()
+        if not (ended or self._blocks):
             return None
-        return block
+        state, current = _state(instance), current_block.get() or {}
+        before = self._ended_before.get(state, {})
+        unknown = {name: None for name, count in (ended or {}).items() if before.get(name) != count}
+        block = self._blocks.get(state, {})
+        if not block.items() <= current.items():
+            return {**block, **unknown}
+        return {**current, **unknown} if unknown else None
 
     def tracked(self, session: Session) -> Iterator[object]:
         """Yield the tracked objects that are still in the session, in the order of tracking."""
@@ -178,6 +191,8 @@ class PendingMessages:
     def retrack(self, instances: Iterable[object]) -> None:
         """Replace the tracked objects with these."""
         self._tracked = {_state(instance): instance for instance in instances}
+        if ended := ended_blocks.get():
+            self._ended_before = dict.fromkeys(self._tracked, ended) | self._ended_before
 
 
 class SetAside(NamedTuple):
