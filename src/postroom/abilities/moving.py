@@ -76,6 +76,10 @@ class ConsumerTables(Protocol):
         """
         ...
 
+    async def unmark(self, consumer: str, ids: Mapping[str, datetime]) -> None:
+        """Delete the inbox row of each id, if it is older than the given time."""
+        ...
+
     async def delete_rows(self, seqs: Sequence[int]) -> None:
         """Delete these rows, in any state."""
         ...

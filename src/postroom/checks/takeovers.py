@@ -17,7 +17,7 @@ from postroom.abilities.type_history import type_histories
 from postroom.abilities.workers import TypeHistory, Worker
 from postroom.checks.finding import Finding
 from postroom.consumer import Consumer
-from postroom.errors import StoreError
+from postroom.errors import StoreError, UnknownType
 from postroom.route import retyped, task_name, type_title
 from postroom.store import AuditRecord, Store
 
@@ -25,8 +25,10 @@ MOVE = "move"
 """The action of the audit record of a finished move."""
 GUIDE = "docs/guides/changing.md"
 UNFINISHED = "a move has not finished"
-MOVED_AWAY = "it has started with a handler that was moved"
-"""These two begin the reasons of pauses."""
+_MOVED_AWAY = "it has started with a handler that was moved"
+_NOT_ARRIVED = "it has started without a handler that was moved to it"
+OLD_CODE = (_MOVED_AWAY, _NOT_ARRIVED)
+"""These and `UNFINISHED` begin the reasons of pauses."""
 _ROLLOUT = timedelta(minutes=5)
 """How long the old and the new workers of one deployment may run together."""
 _NEW_FOR = timedelta(days=7)
@@ -180,9 +182,41 @@ async def moved_handlers(store: Store, consumer: Consumer) -> Finding | None:
         if name in handlers and move.handler in (None, handlers[name]) and now - move.at < _NEW_FOR:
             return Finding(
                 about=f"consumer {consumer.name}",
-                problem=f"{MOVED_AWAY} to {move.new}, so its effects would repeat",
+                problem=f"{_MOVED_AWAY} to {move.new}, so its effects would repeat",
                 fix="deploy the new code and resume it, or follow the steps for a rollback in "
                 + GUIDE,
+                severity="warning",
+                consumer=consumer.name,
+            )
+    recent = [move for move in moves if now - move.at < _NEW_FOR]
+    return _missing_handler(consumer, recent, workers)
+
+
+def _missing_handler(
+    consumer: Consumer, moves: Sequence[PastMove], workers: Sequence[Worker]
+) -> Finding | None:
+    """Report the first worker that would ignore a type which a move has given to its consumer."""
+    received: dict[str, PastMove] = {}
+    for move in moves if consumer.errors.get(UnknownType) == "ignore" else ():
+        if move.old == consumer.name:
+            received.pop(move.type, None)
+        elif move.new == consumer.name:
+            received[retyped(move.type, move.old, consumer.name)] = move
+    own = [worker for worker in workers if worker.consumer == consumer.name]
+    latest = max(own, key=lambda worker: worker.started_at, default=None)
+    for name, move in received.items():
+        # That worker has paused it, so an operator has decided since.
+        was_reported = (
+            latest is not None
+            and latest.started_at > move.at
+            and not covers([stats.type for stats in latest.handlers], name)
+        )
+        if not (was_reported or covers(consumer.handlers.names(), name)):
+            return Finding(
+                about=f"consumer {consumer.name}",
+                problem=f"{_NOT_ARRIVED}, so it would ignore {type_title(name)}",
+                fix="deploy the new code and resume it, or follow the steps for a rollback in "
+                f"{GUIDE}; if the handler was removed on purpose, just resume it",
                 severity="warning",
                 consumer=consumer.name,
             )

@@ -1,5 +1,7 @@
 """Old code after a move, and the splits and merges in which a type is not all that matters."""
 
+from datetime import UTC, datetime, timedelta
+
 import pytest
 
 from postroom import Route
@@ -56,6 +58,63 @@ async def test_old_code_pauses_itself_until_the_move_is_undone(shop, code):
 
         await shop.move(app, "invoicing", "billing").apply(actor=ACTOR)
         await shop.finish(app, "placed paid")
+
+
+BOTH_IGNORE = {"billing": IGNORES, "shipping": IGNORES}
+BEFORE = {"billing": "placed paid", "shipping": "sent"}
+AFTER = {"billing": "placed", "shipping": "sent paid"}
+
+
+async def test_old_code_does_not_ignore_the_messages_that_it_was_given(shop):
+    shop.share_topic()
+    await run_briefly(shop, options=BOTH_IGNORE, **BEFORE)
+    async with shop.deployed(options=BOTH_IGNORE, **AFTER) as app:
+        await shop.send(app, "paid placed", rounds=2)
+        await shop.move(app, "billing", "shipping").apply(actor=ACTOR)
+
+    async with shop.deployed(options=BOTH_IGNORE, **BEFORE) as app, shop.running(app):
+        await shop.send(app, "paid")
+        problems = (await Operations(app).status()).problems
+    assert any("without a handler that was moved to it" in problem for problem in problems)
+
+    async with shop.deployed(options=BOTH_IGNORE, **AFTER) as app:
+        for name in AFTER:
+            await Operations(app).resume(name, actor=ACTOR)
+        await shop.finish(app, "placed paid")
+
+
+async def test_a_handler_that_is_removed_on_purpose_needs_one_resume(shop):
+    shop.share_topic()
+    await run_briefly(shop, options=BOTH_IGNORE, **BEFORE)
+    async with shop.deployed(options=BOTH_IGNORE, **AFTER) as app:
+        await shop.move(app, "billing", "shipping").apply(actor=ACTOR)
+    await run_briefly(shop, options=BOTH_IGNORE, shipping="sent")
+
+    async with shop.deployed(options=BOTH_IGNORE, shipping="sent") as app:
+        assert (await Operations(app).resume("shipping", actor=ACTOR)).changed
+        await shop.finish(app, "sent")
+
+
+async def test_a_repair_after_a_late_move_finds_what_both_have_ignored(shop):
+    async def wait_for_next_second(app):
+        stopped_at = max(worker.seen_at for worker in await app.store.workers())
+        await until(lambda: datetime.now(UTC) > stopped_at + timedelta(seconds=1.1))
+
+    shop.share_topic()
+    await run_briefly(shop, options=BOTH_IGNORE, **BEFORE)
+    async with shop.deployed(options=BOTH_IGNORE, billing="placed", shipping="sent") as app:
+        await wait_for_next_second(app)
+        async with shop.running(app):
+            for kind in ("paid", "placed", "sent"):
+                shop.put(app, kind, "42")
+            await shop.publish(app)
+            await shop.handled(2)
+
+    async with shop.deployed(options=BOTH_IGNORE, **AFTER) as app:
+        await shop.move(app, "billing", "shipping").apply(actor=ACTOR)
+        report = await Operations(app).reconcile()
+        assert await Operations(app).repair(report).apply(actor=ACTOR)
+        await shop.finish(app, "placed paid sent")
 
 
 async def test_an_interrupted_move_must_be_finished_before_it_is_undone(shop, monkeypatch):
@@ -168,6 +227,37 @@ async def test_a_split_warns_that_parked_gaps_may_never_fill(shop):
 
     async with shop.deployed(options=options, **SPLIT) as app:
         assert "version_gaps" in codes(await shop.move(app, "billing", "invoicing").preview())
+
+
+@pytest.mark.parametrize(
+    ("versions", "before"),
+    [(IgnoreStale(), BEFORE), (ParkGaps(), {"billing": "placed paid"})],
+    ids=["own versions", "split"],
+)
+async def test_a_backlog_with_versions_must_be_drained_first(shop, versions, before):
+    shop.share_topic()
+    options = {name: IGNORES | {"versions": versions} for name in AFTER}
+    await run_briefly(shop, options=options, **before)
+    async with shop.deployed(options=options, **AFTER) as app:
+        shop.put(app, "placed", "42", version=1)
+        shop.put(app, "paid", "42", version=2)
+        await shop.publish(app)
+
+        with pytest.raises(InvalidOperation, match="no unfinished message, because both have vers"):
+            await shop.move(app, "billing", "shipping").preview()
+
+    async with shop.deployed(options=options, **before) as app, shop.running(app):
+        await shop.handled(2)
+        await until(lambda: _is_drained(app))
+    async with shop.deployed(options=options, **AFTER) as app:
+        await shop.move(app, "billing", "shipping").apply(actor=ACTOR)
+        shop.put(app, "placed", "42", version=3)
+        shop.put(app, "paid", "42", version=4)
+        await shop.finish(app, "paid")
+
+
+async def _is_drained(app):
+    return not any(queue.ready or queue.out for queue in await app.broker.queues())
 
 
 async def test_the_versions_of_types_that_stay_do_not_hide_the_new_consumers_messages(shop):

@@ -13,7 +13,7 @@ import json
 from collections import Counter
 from dataclasses import dataclass, replace
 
-from postroom.checks.takeovers import MOVE, MOVED_AWAY, UNFINISHED
+from postroom.checks.takeovers import MOVE, OLD_CODE, UNFINISHED
 from postroom.message import State
 from postroom.operations.changes.consumer_change import (
     ConsumerChangeResult,
@@ -55,7 +55,8 @@ class Move:
             plan.sources.warn("not_retired", text)
         elif plan.remaining and not old.is_declared:
             text = f"{old.name} keeps {', '.join(sorted(plan.remaining))}"
-            plan.sources.note("not_retired", f"{text}; if it is removed, `postroom retire` it")
+            fix = "move what other consumers now have; then, if it is removed, `postroom retire` it"
+            plan.sources.note("not_retired", f"{text}; {fix}")
         queues = await plan.queues(old) if plan.uses_broker else []
         ids, versions = (0, 0) if plan.is_repeat else await old.tables.count_ids(old.name)
         return ConsumerChangeResult(
@@ -103,7 +104,7 @@ class Move:
         earlier = await old.pause_of(inbox_route(old.name))
         if (
             earlier
-            and not earlier.reason.startswith((UNFINISHED, MOVED_AWAY))
+            and not earlier.reason.startswith((UNFINISHED, *OLD_CODE))
             and not plan.is_repeat
         ):
             await new.pauses.pause(
@@ -152,5 +153,5 @@ class Move:
     async def _resume(self, actor: str) -> None:
         for side in (self.plan.old, self.plan.new):
             pause = await side.pause_of(inbox_route(side.name))
-            if pause is not None and pause.reason.startswith((self.plan.pause_reason, MOVED_AWAY)):
+            if pause is not None and pause.reason.startswith((self.plan.pause_reason, *OLD_CODE)):
                 await side.pauses.resume(pause.route, actor=actor, reason="moved")

@@ -485,6 +485,11 @@ async def _warn_of_ignored(plan: MovePlan) -> None:
             f"the workers, run `postroom reconcile --from {plan.new.name} --repair "
             "--include-in-flight` with each producer's application"
         )
+        if plan.new.ignores_unknown and plan.new.histories:
+            text += (
+                f". If {plan.new.name} has ignored them too, that finds only those whose outbox "
+                "is in this application's or these consumers' databases"
+            )
         plan.sources.warn("messages_ignored", text)
 
 
@@ -497,15 +502,22 @@ async def _check_shared(plan: MovePlan, backlog: int) -> None:
         if (history := history_of(old.histories, name))
         and was_shared(history, history_of(new.histories, name))
     }
-    joins_versions = plan.keeps_own_versions and plan.copies_versions
-    for side in (old, new) if shared or joins_versions else ():
+    # The new consumer's versions would make older messages stale, and after a split each consumer
+    # would wait for the versions in the other's backlog.
+    splits_gaps = not plan.retires and any(
+        isinstance(side.consumer.versions, ParkGaps) for side in (old, new)
+    )
+    shares_versions = plan.keeps_own_versions or splits_gaps
+    for side in (old, new) if shared or shares_versions else ():
         async for page in stored_pages(side.database, side.name, handled=False):
             backlog += sum(
-                plan.moving_type(row.message) in shared or (joins_versions and _has_position(row))
+                plan.moving_type(row.message) in shared or (shares_versions and _has_position(row))
                 for row in page
             )
-    if backlog and (shared or joins_versions):
-        cause = f"both have handled {', '.join(sorted(shared))}" if shared else "both have versions"
+    if backlog and (shared or shares_versions):
+        cause = "both have versions"
+        if shared:
+            cause = f"both have handled {', '.join(sorted(shared))}"
         raise InvalidOperation(
             f"{old.name} and {new.name} must have no unfinished message, because {cause}; they "
             f"have {backlog}",

@@ -79,15 +79,16 @@ class RecordMove:
 
         On a shared topic, that has left an inbox row, which would make the message a duplicate.
         """
-        old, new = self._old, self._new
+        old = self._old
         handled = await old.tables.handled_times(old.name, [row.message.id for row in rows])
-        times = {}
-        for message in (row.message for row in rows if row.message.id not in handled):
-            history = new.histories.get(new.consumer.handlers.type_of(message))
-            times[message.id] = FOREVER
-            if history is not None and not history.is_given_up:
-                times[message.id] = history.first_at - INBOX_PRECISION
-        return times
+        messages = (row.message for row in rows if row.message.id not in handled)
+        return {message.id: self._has_handler_since(message) for message in messages}
+
+    def _has_handler_since(self, message: Message) -> datetime:
+        history = self._new.histories.get(self._new.consumer.handlers.type_of(message))
+        if history is None or history.is_given_up:
+            return FOREVER
+        return history.first_at - INBOX_PRECISION
 
     async def copy_ids(self, total: int) -> None:
         """Copy the handled ids, except those whose row shows a type that does not move."""
@@ -102,8 +103,19 @@ class RecordMove:
             others = {row_id for row_id, kind, topic in known if self._is_other_type(kind, topic)}
             rows = [row for row in page if row.handled_at <= until and row.message_id not in others]
             await new.tables.add_inbox_rows(new.name, rows)
+            ignored = {row.message_id for row in page if row.handled_at > until}
+            await self._unmark_ignored([row for row in known if row[0] in ignored])
             last, done = page[-1], done + len(page)
             self._progress("copying ids", done, max(total, done))
+
+    async def _unmark_ignored(self, known: Sequence[tuple[str, str, str]]) -> None:
+        """Let a repair find the moving messages that both consumers have only ignored."""
+        messages = (
+            Message(id=row_id, type=kind, topic=topic, payload=b"") for row_id, kind, topic in known
+        )
+        moving = filter(self._plan.moving_type, messages)
+        if times := {message.id: self._has_handler_since(message) for message in moving}:
+            await self._new.tables.unmark(self._new.name, times)
 
     def _has_other_handler(self, kind: str, topic: str) -> bool:
         """Return whether such a message is known not to move; the new consumer may yet need it."""

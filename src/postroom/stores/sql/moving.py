@@ -101,10 +101,7 @@ class SqlConsumerTables:
         async def write(tx: Transaction) -> None:
             if not tx.single_writer:
                 await tx.change_many("lock-lanes", lanes)
-            for message_id, marked_at in (await _handled_times(tx, consumer, unmark)).items():
-                if marked_at < unmark[message_id]:
-                    key = digest(message_id)
-                    await tx.change("delete-inbox-row", consumer=consumer, message_key=key)
+            await _unmark(tx, consumer, unmark)
             duplicates = await _stored_ids(tx, route, [row.message.id for row in rows])
             for row in rows:
                 if row.message.id not in duplicates:
@@ -116,6 +113,10 @@ class SqlConsumerTables:
                     await tx.change("nudge-lane", seq=min(row.seq for row in rows), **lane)
 
         await self.dialect.write(write, admin=True)
+
+    async def unmark(self, consumer: str, ids: Mapping[str, datetime]) -> None:
+        """Delete the inbox rows that are older than their times."""
+        await self.dialect.write(lambda tx: _unmark(tx, consumer, ids), admin=True)
 
     async def delete_rows(self, seqs: Sequence[int]) -> None:
         """Delete outbox rows."""
@@ -164,6 +165,12 @@ async def _handled_times(
         for key, at in await tx.fetch(sql, {"consumer": consumer, **values}):
             times[by_key[key]] = nearest_moment(at)
     return times
+
+
+async def _unmark(tx: Transaction, consumer: str, ids: Mapping[str, datetime]) -> None:
+    for message_id, marked_at in (await _handled_times(tx, consumer, ids)).items():
+        if marked_at < ids[message_id]:
+            await tx.change("delete-inbox-row", consumer=consumer, message_key=digest(message_id))
 
 
 async def _add(
