@@ -60,6 +60,7 @@ _OF_ONE_MESSAGE = re.compile(
 )
 """Headers that Postroom or a broker acts on; `endpoint`, for example, addresses a webhook."""
 _MAX_CHAIN_VALUE = 1024
+_UNCHANGED = nullcontext()
 _AS_PREPARED: Block = {}
 """In place of a block: the messages have their chain headers already."""
 
@@ -118,8 +119,10 @@ class _InPlaceOfBlock:
         current_block.reset(self._token)
 
 
-def as_prepared() -> _InPlaceOfBlock:
+def as_prepared() -> AbstractContextManager[None]:
     """Return a block whose puts gain no chain headers, for messages that another chain has made."""
+    if current_block.get() is None and _cause.get() is None:
+        return _UNCHANGED
     return _InPlaceOfBlock(_AS_PREPARED)
 
 
@@ -138,7 +141,7 @@ def leave_block() -> None:
 
 def outside_block() -> AbstractContextManager[None]:
     """Like `leave_block`, in the caller's own task, which gets its block back afterwards."""
-    return nullcontext() if current_block.get() is None else _InPlaceOfBlock(None)
+    return _UNCHANGED if current_block.get() is None else _InPlaceOfBlock(None)
 
 
 def chain_headers_of(headers: Mapping[str, str]) -> dict[str, str]:
