@@ -134,6 +134,7 @@ def deployment(request, tmp_path):
     shutil.rmtree(logs, ignore_errors=True)
     source = shutil.copytree(compose.EXAMPLE, tmp_path / "example")
     add_reports(source)
+    edit(source / "shop/api.py", ", sends=[OrderPlaced]", "")  # the last release lacks it
     (tmp_path / "site").mkdir()
     (tmp_path / "site" / "sitecustomize.py").write_text(SITECUSTOMIZE)
     replicas = dict.fromkeys(compose.PROCESSES, 2) | {"payments": 0}
