@@ -12,7 +12,11 @@ WITHOUT_A_PROGRAM = {
     "existing-system",  # leads to three other guides
     "runbook",  # examines the program of `failures`
 }
-EXPLAINED = {"failover": "server has changed", "existing-consumer": "AMQP cannot tell whether"}
+EXPLAINED = {
+    "failover": "server has changed",
+    "existing-consumer": "AMQP cannot tell whether",
+    "periodic": "set health.on_demand",
+}
 """The warnings that these guides are about, or tell how to end."""
 ALL_GUIDES = {path.stem for path in (ROOT / "docs/guides").glob("*.md")}
 GUIDES = sorted(ALL_GUIDES - TESTED_ELSEWHERE - WITHOUT_A_PROGRAM)

@@ -429,7 +429,7 @@ def worker_notices(
     periodic |= {consumer.name for consumer in consumers if periodic_tasks(consumer)}
     expected = killed if limits.on_demand else periodic | killed
     for name in sorted(expected - served - unreadable):
-        reason = _NO_HEARTBEAT if name in killed else "it has periodic tasks"
+        reason = _NO_HEARTBEAT if name in killed else f"it has periodic tasks; {_ON_DEMAND}"
         message = f"consumer {name} has no worker, and {reason}"
         yield StatusNotice(code=ProblemCode.NO_WORKER, message=message, consumer=name)
     for inbox in status.consumers:
