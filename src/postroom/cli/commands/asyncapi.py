@@ -17,7 +17,7 @@ from postroom.route import Routes
 app = typer.Typer()
 
 
-@app.command(epilog=examples("postroom --app shop:app asyncapi --title Shop > asyncapi.json"))
+@app.command(epilog=examples("postroom asyncapi --title Shop > asyncapi.json"))
 def asyncapi(
     context: typer.Context,
     arguments: Consumers = None,
