@@ -56,8 +56,6 @@ class Takeover:
     new: str
     types: Sequence[TypeHistory]
     """As the old consumer had them."""
-    certain: Collection[str]
-    """Those whose function has kept its name, and has left a consumer that still exists."""
     since: datetime | None
     """When the new consumer's first worker with them started."""
 
@@ -129,7 +127,7 @@ def takeovers(
     alive = {worker.consumer for worker in workers if worker.is_alive}
     in_application = {consumer.name for consumer in application}
     for old, new in permutations(current, 2):
-        taken, certain, starts = [], [], []
+        taken, starts = [], []
         for history in histories.get(old, {}).values():
             name = retyped(history.type, old, new)
             own = history_of(histories.get(new, {}), name)
@@ -144,11 +142,9 @@ def takeovers(
             if not (is_given_up or may_be_renamed):
                 continue
             taken.append(history)
-            # A new name for the same code is also how a team rebuilds a table.
-            certain += [history.type] if is_given_up and is_same else []
             starts += [own.first_at] if own and not own.is_given_up else []
         if taken:
-            yield Takeover(old, new, taken, certain, min(starts, default=None))
+            yield Takeover(old, new, taken, min(starts, default=None))
 
 
 async def past_moves(store: Store) -> list[PastMove]:

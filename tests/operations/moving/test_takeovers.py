@@ -111,15 +111,17 @@ async def test_status_advises_to_retire_a_consumer_that_the_application_lacks(sh
     assert all("`postroom retire billing`" in text and "run it" not in text for text in texts)
 
 
-@pytest.mark.parametrize(("code", "handled"), [(MOVED, 4), (RENAMED, 0)], ids=["moved", "renamed"])
-async def test_a_repair_leaves_out_what_a_moved_handler_has_handled(shop, code, handled):
-    """A new name may be meant to rebuild a table, so that gets only the warning."""
+@pytest.mark.parametrize("code", [MOVED, RENAMED], ids=["moved", "renamed"])
+async def test_a_repair_names_the_move_that_keeps_it_from_repeating_effects(shop, code):
     await run_old(shop, billing="placed paid")
 
     async with shop.deployed(**code) as app:
         selection = Selection(consumer="invoicing", type=f"{shop.prefix}paid")
-        report = await Operations(app).reconcile(selection, include_in_flight=True)
+        before = await Operations(app).reconcile(selection, include_in_flight=True)
+        await shop.move(app, "billing", "invoicing").apply(actor=ACTOR)
+        after = await Operations(app).reconcile(selection, include_in_flight=True)
 
-    (balance,) = report.consumers
-    assert (balance.handled, balance.missing) == (handled, 10 - handled)
-    assert any(COMMAND in notice.message for notice in report.warnings)
+    (warning,) = [notice.message for notice in before.warnings if COMMAND in notice.message]
+    assert "billing has handled 4 messages" in warning
+    assert [(balance.handled, balance.missing) for balance in before.consumers] == [(0, 10)]
+    assert [(balance.handled, balance.missing) for balance in after.consumers] == [(4, 0)]

@@ -54,8 +54,8 @@ class Account:
         self._unknown: Counter[str] = Counter()
         self._first_arrived: int | None = None
         self._takeovers: Sequence[Takeover] | None = None
-        self._by_former: Counter[tuple[str, bool]] = Counter()
-        """By a former consumer of its types, and whether its ids count for this one."""
+        self._by_former: Counter[str] = Counter()
+        """By a former consumer of its types: the absent messages that it has handled."""
         self._kind_of = lru_cache(maxsize=4096)(self._classify)
 
     def _classify(self, route_name: str, topic: str, kind: str) -> str:
@@ -88,16 +88,14 @@ class Account:
         if expected and self._inbox is not None and not self._home.down:
             with self._sources.tolerating(self._home):
                 absent = await self._inbox.unmarked(self.name, [row.id for row in expected])
-                absent -= await self._handled_by_former(
-                    [row for row in expected if row.id in absent]
-                )
+                await self._count_handled_by_former([row for row in expected if row.id in absent])
                 self._sort(expected, absent)
                 return
         self._unknown[_DOWN] += len(expected)
 
-    async def _handled_by_former(self, rows: Sequence[SentRow]) -> set[str]:
-        """Return the ids that this consumer's handlers handled while another consumer had them."""
-        sources, handled = self._sources, set[str]()
+    async def _count_handled_by_former(self, rows: Sequence[SentRow]) -> None:
+        """They stay missing, because a repair is also how a new handler gets a backfill."""
+        sources = self._sources
         if rows and self._takeovers is None:
             stores = [home.store for home in sources.databases if not home.down]
             self._takeovers = await unfinished_takeovers(
@@ -110,11 +108,8 @@ class Account:
             for history in takeover.types:
                 ids = [row.id for row in rows if covers([history.type], row.type)]
                 times = await store.consumer_tables().handled_times(takeover.old, ids)
-                former = {row_id for row_id, at in times.items() if at <= history.ids_until_at}
-                is_certain = history.type in takeover.certain
-                self._by_former[takeover.old, is_certain] += len(former)
-                handled |= former if is_certain else set()
-        return handled
+                until = history.ids_until_at
+                self._by_former[takeover.old] += sum(at <= until for at in times.values())
 
     async def note_left_out(self, rows: Sequence[SentRow]) -> None:
         """Messages outside the selection can be the broker's backlog."""
@@ -158,12 +153,12 @@ class Account:
             self._give_up(_DOWN)
         for reason, count in (+self._unknown).items():
             self._warn("unknown", f"{counted(count, 'message')} cannot be checked: {reason}")
-        for (former, is_counted), count in (+self._by_former).items():
-            effect = "they count as handled" if is_counted else "a repair handles them again"
+        for former, count in (+self._by_former).items():
             self._warn(
                 "not_moved",
-                f"{former} has handled {counted(count, 'message')} of its types, and {effect}; if "
-                f"the handler has moved, run `postroom move {former} {self.name}`",
+                f"{former} has handled {counted(count, 'message')} of its types, and a repair "
+                f"handles them again; if the handler has moved, first run `postroom move {former} "
+                f"{self.name}`",
             )
         if early := self.candidates.count_before(self._first_arrived or 2**63 - 1):
             self._warn(
