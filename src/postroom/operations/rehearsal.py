@@ -338,7 +338,7 @@ class Rehearser:
         if error is not None:
             return ("ignored", None) if error.action == "ignore" else ("unidentified", error.reason)
         result, reason = await self._decode(consumer, message, None)
-        if _is_skipped(consumer, result):
+        if is_skipped(consumer, result):
             return "ignored", None
         key, content = (consumer.name, message.id), hash((message.type, message.payload))
         if key not in self._contents or not consumer.handlers.uses_inbox(message):
@@ -410,7 +410,7 @@ class Rehearser:
     ) -> None:
         if not self._is_left_out(message):
             result, error = await self._decode(consumer, message, damage)
-            if consumer is not None and not damage and _is_skipped(consumer, result):
+            if consumer is not None and not damage and is_skipped(consumer, result):
                 result, error = "ignored", None
             self._count(consumer, message, state.value, result, error, rule=rule)
 
@@ -467,7 +467,7 @@ class Rehearser:
         return "ok", None
 
 
-def _is_skipped(consumer: Consumer, result: Verdict) -> bool:
+def is_skipped(consumer: Consumer, result: Verdict) -> bool:
     """Return whether the consumer's `errors` ignore a message with this result."""
     rule = consumer.errors.get(UnknownType if result == "no_handler" else Undecodable)
     return result != "ok" and rule == "ignore"

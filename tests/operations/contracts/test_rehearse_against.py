@@ -155,6 +155,11 @@ FAILING = {
         "no_handler",
     ),
     "renamed type": ({'"order"': '"purchase"'}, {}, "nothing was decoded"),
+    "all ignored": (
+        route('topic="order"') | {'message("order"': 'message("purchase"'},
+        consumer('errors={UnknownType: "ignore"}'),
+        "nothing was decoded",
+    ),
     "other format": (
         {'key="customer"': 'codec=Codec(content_type="application/avro", encode=lambda *_: b"")'},
         {},
@@ -273,7 +278,7 @@ def test_a_validators_unknown_values_are_noted(services):
     ended = services.rehearse({}, "--strict")
 
     assert ended.code == 0
-    assert "a validator of the producer allows unknown values of customer" in ended.err
+    assert "a validator of the producer restricts customer" in ended.err
 
 
 def test_a_value_that_the_class_fills_in_stays_out_of_the_document(services):

@@ -20,7 +20,7 @@ from postroom.consumer.failures import reason_of
 from postroom.consumer.receiving.identifier import Identifier
 from postroom.consumer.receiving.identity import identity_error
 from postroom.consumer.registration import Registration
-from postroom.errors import Undecodable, UnknownType
+from postroom.errors import UnknownType
 from postroom.message import SENSITIVE, Message
 from postroom.operations.contracts.document import ANY_OUTBOX, published_handlers
 from postroom.operations.contracts.fields import failing_field, renamed_fields
@@ -32,6 +32,7 @@ from postroom.operations.rehearsal import (
     Rehearsal,
     RehearsedType,
     Verdict,
+    is_skipped,
     useless_rules,
 )
 from postroom.route import Routes
@@ -41,6 +42,7 @@ _MAX_EXAMPLE = 300
 _DRIVERS = ("nats", "sqs", "servicebus")
 """Those with rules of their own for a stream or a queue; a check in CI has no broker to ask."""
 _OWN_PREFIX = "postroom"
+"""An exchange, queue or stream with such a name may be part of Postroom's own topology."""
 
 
 def rehearse_contracts(
@@ -51,7 +53,7 @@ def rehearse_contracts(
 ) -> Rehearsal:
     """Decode each example as each consumer would; this needs no database and no broker."""
     check_globs("--ignore", ignore)
-    kept = [contract for contract in contracts if not matches_glob(ignore, contract.empty.type)]
+    kept = [contract for contract in contracts if not matches_glob(ignore, contract.template.type)]
     own_types = {sent.declared.name for sent in sent_types(settings)}
     rows: list[RehearsedType] = []
     notices: list[Notice] = []
@@ -63,7 +65,8 @@ def rehearse_contracts(
         check.report_handlers_without_sender(own_types)
         rows += check.rows
         notices += check.notices
-    if not rows:
+    is_dropped = any(notice.code == "dropped" for notice in notices)
+    if not is_dropped and all(row.result == "ignored" for row in rows):
         text = "nothing was decoded: no example of the documents is for one of the consumers"
         notices.append(Notice(code="nothing_compared", message=text))
     rows.sort(key=lambda row: (row.error is None, row.type))
@@ -87,7 +90,7 @@ class _ConsumerCheck:
         reached = list(self._matched)
         for contract, is_read in answers:
             match = (
-                None if is_read else match_of_row(self._consumer, contract.route, contract.empty)
+                None if is_read else match_of_row(self._consumer, contract.route, contract.template)
             )
             if match is None or match.registration in reached:
                 continue
@@ -99,7 +102,7 @@ class _ConsumerCheck:
             else:
                 self._matched.append(match.registration)
                 error = f"{sent}, but {self._consumer.name} reads {self._sources()}"
-                self._add(contract.empty, "not_received", error)
+                self._add(contract.template, "not_received", error)
 
     def report_handlers_without_sender(self, own_types: Collection[str]) -> None:
         """The types that its own application sends need no document."""
@@ -115,7 +118,7 @@ class _ConsumerCheck:
 
     def _for_tenant(self, contract: Contract) -> Contract:
         """Give a topic of any tenant the name of one that the consumer reads."""
-        topic = contract.empty.topic
+        topic = contract.template.topic
         if not topic.startswith(ANY_OUTBOX):
             return contract
         rest = topic.removeprefix(ANY_OUTBOX)
@@ -123,18 +126,20 @@ class _ConsumerCheck:
         topics = (
             tenant + rest for tenant in tenants if self._consumer.subscribes_to(tenant + rest)
         )
-        return contract._replace(empty=replace(contract.empty, topic=next(topics, topic)))
+        return contract._replace(template=replace(contract.template, topic=next(topics, topic)))
 
     def _reads(self, contract: Contract) -> bool | None:
-        """Return None if only the broker knows."""
-        consumer, message = self._consumer, contract.empty
+        """Return whether the consumer reads the channel; None if only the broker knows."""
+        consumer, message = self._consumer, contract.template
         source, destination = consumer.source, contract.route.destination
         named = [name for name in (source.queue, source.stream, *source.exchanges) if name]
         if destination and named:
             answers = {reads_destination(consumer, destination, message, name) for name in _DRIVERS}
-            if destination.stream and source.topics:
+            if destination.stream and source.topics:  # NATS also filters by these subjects
                 return answers == {True}
-            return True if True in answers else (None if None in answers else False)
+            if True in answers:
+                return True
+            return None if None in answers else False
         if destination:
             name = destination.name_for(message.type, message.topic)
             may_be_read = (
@@ -159,7 +164,7 @@ class _ConsumerCheck:
         identifier = Identifier(self._consumer)
         decoded: list[tuple[Message, Registration, object]] = []
         failed: list[tuple[Message, Registration, Exception]] = []
-        for example in contract.examples() or [contract.empty]:
+        for example in contract.examples() or [contract.template]:
             identified = self._identified(contract, identifier, example)
             if identified is None:
                 return
@@ -208,7 +213,7 @@ class _ConsumerCheck:
         rule = consumer.type_from
         if rule is not None and not (example.payload and rule_title(rule).startswith(BODY_RULE)):
             self._warn(contract, "not_checked", f"its type by {rule_title(rule)} is not known")
-        elif consumer.errors.get(UnknownType) == "ignore":
+        elif is_skipped(consumer, "no_handler"):
             self._add(example, "ignored", None)
         else:
             self._add(example, "no_handler", consumer.handlers.unknown_type(message).reason)
@@ -217,19 +222,19 @@ class _ConsumerCheck:
     def _can_decode(self, contract: Contract, registration: Registration) -> bool:
         described, codec = contract.described, registration.codec
         reads_json = codec is None and registration.into not in {None, bytes}
-        if reads_json and not may_be_json(contract.empty.content_type):
+        if reads_json and not may_be_json(contract.template.content_type):
             error = f"it is sent as {described.content_type}, and its class reads only JSON"
-            self._add_failure(contract, contract.empty, "undecodable", error)
+            self._add_failure(contract, contract.template, "undecodable", error)
             return False
         if codec is not None and codec.blocking:
             self._warn(contract, "not_checked", "its codec may need a server, and was not called")
             return False
         if described.unchecked or not described.examples:
             self._warn(contract, "not_checked", described.unchecked or "it has no example")
-        if described.validated:
+        if described.restricted:
             text = (
-                "a validator of the producer allows unknown values of "
-                f"{', '.join(described.validated)}; if they are few, list them as `examples`"
+                f"a validator of the producer restricts {', '.join(described.restricted)}, so the "
+                "examples may lack valid values; if those are few, list them in `examples`"
             )
             self._warn(contract, "not_checked", text, "note")
         return bool(described.examples)
@@ -240,36 +245,32 @@ class _ConsumerCheck:
             message = replace(message, payload=json.dumps(data).encode())
         return registration.decode(message, self._consumer.max_payload_bytes)
 
+    def _error_of(self, registration: Registration, message: Message, data: object) -> str | None:
+        # An example is made up, so its error may show values even if its class is sensitive.
+        headers = {name: text for name, text in message.headers.items() if name != SENSITIVE}
+        try:
+            self._decode(registration, message.with_headers(headers), data)
+        except Exception as error:  # noqa: BLE001 - a validator may raise anything
+            return first_line(reason_of(error)).removesuffix(OTHER_WAYS)
+        return None
+
     def _explained(
         self, registration: Registration, message: Message, usual: Message | None, error: Exception
     ) -> tuple[str, str]:
         """Return the field at fault, if one can be found, and the error with an example."""
-
-        def error_of(data: object) -> Exception | None:
-            try:
-                self._decode(registration, _revealed(message), data)
-            except Exception as failure:  # noqa: BLE001 - as in `_check`
-                return failure
-            return None
-
+        error_of = partial(self._error_of, registration, message)
         data = json.loads(message.payload)
-        errors = [error_of(data) or error]
-
-        def fails(changed: object) -> bool:
-            errors.append(error_of(changed) or errors[-1])
-            return errors[-1] is not errors[-2]
-
-        path, value = failing_field(usual and json.loads(usual.payload), data, fails)
-        reason = first_line(reason_of(errors[-1])).removesuffix(OTHER_WAYS)
-        if path:
-            return path, f"{reason}; example: {path[1:]} = {_shortened(json.dumps(value))}"
-        return path, f"{reason}; example: {_shown(message)}"
+        reason = error_of(data) or first_line(reason_of(error))
+        path, value, reason = failing_field(
+            usual and json.loads(usual.payload), data, reason, error_of
+        )
+        example = f"{path[1:]} = {_shortened(json.dumps(value))}" if path else _shown(message)
+        return path, f"{reason}; example: {example}"
 
     def _add_failure(
         self, contract: Contract, example: Message, verdict: Verdict, error: str
     ) -> None:
-        kind = UnknownType if verdict == "no_handler" else Undecodable
-        if self._consumer.errors.get(kind) == "ignore":
+        if is_skipped(self._consumer, verdict):
             self._add(example, "ignored", None)
             self._warn(
                 contract, "dropped", f"`errors` drops a message that it cannot read: {error}"
@@ -346,7 +347,7 @@ class _ConsumerCheck:
         level: Literal["note", "warning"] = "warning",
     ) -> None:
         outcome = " was not fully checked" if code == "not_checked" else ""
-        message = f"{contract.empty.type} at {self._consumer.name}{outcome}: {text}"
+        message = f"{contract.template.type} at {self._consumer.name}{outcome}: {text}"
         self.notices.append(Notice(code=code, message=message, level=level))
 
 
@@ -358,13 +359,8 @@ def _is_value_of(sent: object, event: object, field: str) -> bool:
     return value is None if sent is None else is_spelling_of(str(sent), value)
 
 
-def _revealed(message: Message) -> Message:
-    """An example is made up, so its error may show values even if its class is sensitive."""
-    return message.with_headers({k: v for k, v in message.headers.items() if k != SENSITIVE})
-
-
 def _address(contract: Contract) -> str:
-    topic = f"the topic {contract.empty.topic}"
+    topic = f"the topic {contract.template.topic}"
     for kind in ("exchange", "queue", "stream"):
         if (name := getattr(contract.route, kind)) is not None:
             return f"the {kind} {name}" if kind == "queue" else f"{topic} of the {kind} {name}"

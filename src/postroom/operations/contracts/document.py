@@ -143,8 +143,8 @@ class Document:
         examples = Examples(cls)
         if examples.messages:
             self._messages[key]["examples"] = examples.messages
-        if examples.limited:
-            self._messages[key]["x-validated"] = list(examples.limited)
+        if examples.restricted:
+            self._messages[key]["x-restricted"] = list(examples.restricted)
         if not examples.refused:
             return None
         return (

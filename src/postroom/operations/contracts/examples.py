@@ -53,7 +53,7 @@ class Examples:
         self._definitions = schema.definitions
         self._has_value: dict[tuple[str, str], bool] = {}
         """By field and type: whether the class has accepted a value."""
-        self.limited: dict[str, None] = {}
+        self.restricted: dict[str, None] = {}
         """The fields of which a validator has refused an enum member, or any free text."""
         values = self._variants(_Place(schema.root, cls.__name__), ABSENT, self._error_of)
         refused = (name for (name, _), has_value in self._has_value.items() if not has_value)
@@ -132,7 +132,7 @@ class Examples:
                 self._has_value[field] = bool(accepted) or self._has_value.get(field, False)
             is_free_text = _without_annotations(branch.schema) == {"type": "string"}
             if accepted and is_free_text and error_of(branch.name) and error_of("x" * 16):
-                self.limited[branch.name] = None
+                self.restricted[branch.name] = None
             variants += accepted
         return list({repr(value): value for value in variants}.values())
 
@@ -187,7 +187,7 @@ class Examples:
                     yield from (_with(row, step, value) for value in values)
                     self._has_value[branch.name, repr(branch.schema)] = True
                 elif "enum" in branch.schema:
-                    self.limited[branch.name] = None
+                    self.restricted[branch.name] = None
 
     def _collections(self, place: _Place, start: Any, error_of: ErrorOf) -> list[Any]:
         """Return lists or maps: an empty one, a long one, and some with each variant of an item."""

@@ -19,8 +19,13 @@ _Path = tuple[str, ...]
 _SIMILAR = 0.6
 
 
-def failing_field(good: Any, bad: Any, fails: Callable[[Any], bool]) -> tuple[str, Any]:
-    """Return the path and value that make `good` fail; no path if no single value does."""
+def failing_field(
+    good: Any, bad: Any, error: str, error_of: Callable[[Any], str | None]
+) -> tuple[str, Any, str]:
+    """Return the path, the value and the error of the part of `bad` that makes `good` fail.
+
+    If no single part does, that is `bad` itself, with an empty path and its own `error`.
+    """
     if isinstance(good, dict) and isinstance(bad, dict):
         steps = [(name, name, f".{name}") for name in bad if name in good]
     elif isinstance(good, list) and isinstance(bad, list) and good:
@@ -29,15 +34,15 @@ def failing_field(good: Any, bad: Any, fails: Callable[[Any], bool]) -> tuple[st
         steps = []
     for step, bad_step, text in steps:
 
-        def fails_with(value: object, step: Any = step) -> bool:
+        def error_with(value: object, step: Any = step) -> str | None:
             changed = good.copy()
             changed[step] = value
-            return fails(changed)
+            return error_of(changed)
 
-        if fails_with(bad[bad_step]):
-            path, value = failing_field(good[step], bad[bad_step], fails_with)
-            return text + path, value
-    return "", bad
+        if part_error := error_with(bad[bad_step]):
+            path, value, error = failing_field(good[step], bad[bad_step], part_error, error_with)
+            return text + path, value, error
+    return "", bad, error
 
 
 class Unsent(NamedTuple):

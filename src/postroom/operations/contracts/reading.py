@@ -50,7 +50,7 @@ class _Message(msgspec.Struct):
     key: str | None = field(name="x-key", default=None)
     version: str | None = field(name="x-version", default=None)
     unchecked: str | None = field(name="x-unchecked", default=None)
-    validated: list[str] = field(name="x-validated", default_factory=list)
+    restricted: list[str] = field(name="x-restricted", default_factory=list)
     examples: list[_Example] = []
 
 
@@ -60,7 +60,7 @@ class Contract(NamedTuple):
     file: str
     route: Route
     """Has the channel's exchange, queue or stream."""
-    empty: Message
+    template: Message
     """Has the type, the topic and the revision, but no payload."""
     described: _Message
 
@@ -69,10 +69,10 @@ class Contract(NamedTuple):
         return [
             Message(
                 id=f"example-{number}",
-                type=self.empty.type,
-                topic=self.empty.topic,
-                headers=self.empty.headers,
-                content_type=self.empty.content_type,
+                type=self.template.type,
+                topic=self.template.topic,
+                headers=self.template.headers,
+                content_type=self.template.content_type,
                 payload=json.dumps(example.payload, separators=(",", ":")).encode(),
                 key=example.headers.key,
                 version=example.headers.version,
@@ -109,7 +109,7 @@ def _contracts(file: str, document: dict[str, Any]) -> list[Contract]:
         route = Route(exchange=channel.exchange, queue=channel.queue, stream=channel.stream)
         for reference in operation.messages:
             described = _resolved(document, reference, _Message)
-            empty = Message(
+            template = Message(
                 id="example",
                 type=described.name,
                 topic=channel.topic,
@@ -117,7 +117,7 @@ def _contracts(file: str, document: dict[str, Any]) -> list[Contract]:
                 content_type=described.content_type or "application/json",
                 headers={} if described.revision == 1 else {REVISION: str(described.revision)},
             )
-            contracts.append(Contract(file, route, empty, described))
+            contracts.append(Contract(file, route, template, described))
     return contracts
 
 
