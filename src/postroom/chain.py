@@ -53,7 +53,7 @@ _TRACEPARENT = re.compile(
 _TRACEPARENT_BYTES = len(TRACEPARENT) + 55
 _CHAIN_NAME = re.compile(r"[a-z][a-z0-9_-]{0,63}", re.ASCII | re.IGNORECASE)
 """Names that every broker carries."""
-_OF_ONE_MESSAGE = re.compile(
+_RESERVED_NAME = re.compile(
     r"((x-)?postroom|task|ce|nats|content)([-_].*)?"
     r"|causation-id|traceparent|tracestate|debounce|event|endpoint",
     re.IGNORECASE,
@@ -61,8 +61,8 @@ _OF_ONE_MESSAGE = re.compile(
 """Headers that Postroom or a broker acts on; `endpoint`, for example, addresses a webhook."""
 _MAX_CHAIN_VALUE = 1024
 _UNCHANGED = nullcontext()
-_AS_PREPARED: Block = {}
-"""In place of a block: the messages have their chain headers already."""
+_KEEP_HEADERS: Block = {}
+"""A marker for `current_block`: add nothing, as the messages have their chain headers already."""
 
 current_block = ContextVar[Block | None]("postroom_chain_headers", default=None)
 ended_blocks = ContextVar[Mapping[str, int] | None]("postroom_ended_blocks", default=None)
@@ -106,8 +106,8 @@ def chain_headers(headers: Mapping[str, str | None]) -> Iterator[None]:
         ended_blocks.set(counts)
 
 
-class _InPlaceOfBlock:
-    """A class, because each commit of a session with puts uses it."""
+class _BlockOverride:
+    """Replaces the current block for a while; faster than a generator, as commits use it."""
 
     def __init__(self, block: Block | None) -> None:
         self._block = block
@@ -119,29 +119,29 @@ class _InPlaceOfBlock:
         current_block.reset(self._token)
 
 
-def as_prepared() -> AbstractContextManager[None]:
-    """Return a block whose puts gain no chain headers, for messages that another chain has made."""
+def keeping_chain_headers() -> AbstractContextManager[None]:
+    """Return a context in which puts add no chain headers, for messages that were built earlier."""
     if current_block.get() is None and _cause.get() is None:
         return _UNCHANGED
-    return _InPlaceOfBlock(_AS_PREPARED)
+    return _BlockOverride(_KEEP_HEADERS)
 
 
-def shared_with(other: Block) -> _InPlaceOfBlock:
-    """Return a block without the headers on which the current block and the other one differ."""
+def only_common_headers(other: Block) -> _BlockOverride:
+    """Return a context with only the headers on which the current block and `other` agree."""
     current = current_block.get() or {}
     shared = {name: text for name, text in current.items() if other.get(name) == text}
-    return _InPlaceOfBlock(dict.fromkeys([*current, *other]) | shared)
+    return _BlockOverride(dict.fromkeys([*current, *other]) | shared)
 
 
-def leave_block() -> None:
-    """In a new task or thread of Postroom, drop the block of the code that has started it."""
+def clear_chain_block() -> None:
+    """Drop the `chain_headers` that a new task or thread has inherited from its creator."""
     if current_block.get() is not None:
         current_block.set(None)
 
 
-def outside_block() -> AbstractContextManager[None]:
-    """Like `leave_block`, in the caller's own task, which gets its block back afterwards."""
-    return _UNCHANGED if current_block.get() is None else _InPlaceOfBlock(None)
+def outside_chain_block() -> AbstractContextManager[None]:
+    """Return a context without the caller's `chain_headers`, which apply again afterwards."""
+    return _UNCHANGED if current_block.get() is None else _BlockOverride(None)
 
 
 def chain_headers_of(headers: Mapping[str, str]) -> dict[str, str]:
@@ -150,22 +150,22 @@ def chain_headers_of(headers: Mapping[str, str]) -> dict[str, str]:
     if not names:
         return {}
     by_lower_name = {name.lower(): text for name, text in headers.items()}
-    found = {}
+    inherited = {}
     for name in names.split():
         text = headers.get(name, by_lower_name.get(name.lower()))
         if _flaw_of(name, text):
-            problem = "a message names one that is reserved or malformed, which is not passed on"
+            problem = "a received message has a reserved or malformed one, which is not passed on"
             warn_once("chain headers", problem, f"check the {CHAIN} header of its producer")
         elif text is not None:
-            found[name] = text
-    return found
+            inherited[name] = text
+    return inherited
 
 
 def _flaw_of(name: object, text: object) -> str | None:
     """Return why this cannot be a chain header, without its value."""
     if not (isinstance(name, str) and _CHAIN_NAME.fullmatch(name)):
         return f"chain header {name!r:.80}: use a letter, then up to 63 letters, digits, - or _"
-    if _OF_ONE_MESSAGE.fullmatch(name):
+    if _RESERVED_NAME.fullmatch(name):
         return f"chain header {name}: the name is reserved; choose another"
     if text is None:
         return None
@@ -189,7 +189,7 @@ def _with_chain_headers(
     message: Message, cause_headers: Mapping[str, str], block: Block | None
 ) -> Message:
     own = message.headers
-    if block is _AS_PREPARED or not isinstance(own, Mapping):
+    if block is _KEEP_HEADERS or not isinstance(own, Mapping):
         return message
     if not all(isinstance(name, str) for name in own):
         return message  # the put refuses it

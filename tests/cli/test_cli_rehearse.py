@@ -71,6 +71,18 @@ def test_every_place_is_read_and_nothing_changes(shop, rehearse):
     assert dump() == before
 
 
+def test_strict_says_that_it_fails_for_a_warning(shop, rehearse):
+    shop.put(new_order())
+    shop.keep(Kept("removed", shop.order()))
+
+    lenient = rehearse()
+    strict = rehearse("--strict")
+
+    assert (lenient.code, strict.code) == (0, 1)
+    assert "--strict fails" not in lenient.err
+    assert "--strict fails for the warnings above" in strict.err
+
+
 def test_a_line_break_in_a_type_does_not_start_a_line(shop, rehearse):
     shop.keep(Kept("billing", Message(type="x\nnone of 1 would fail", payload=b"{}")))
 

@@ -57,7 +57,7 @@ class SavepointPuts:
     has_committed: bool = False
     waiting: set[LatePut] = field(default_factory=set)
     discarded: set[LatePut] = field(default_factory=set)
-    """By a rollback or a close, which has left that commit without its message."""
+    """The puts that a rollback or a close has discarded, while the commit before them stayed."""
 
     def describe_discarded(self) -> str:
         """Return the cause and the fix."""
@@ -83,7 +83,7 @@ def watching_savepoints(session: Session) -> Iterator[SavepointPuts]:
 
 
 def ignore_last_commit(session: Session) -> None:
-    """Note that it was Postroom's own, so no put belongs to it."""
+    """Note that Postroom made the session's last commit, so a put after it is not late."""
     if (puts := session.info.get(_IN_SAVEPOINTS)) is not None:
         puts.has_committed = False
 

@@ -58,6 +58,10 @@ _ENDED = (
     "committed alone; end it with commit() or rollback() of the session or the connection, and "
     "begin another"
 )
+NO_SESSION_TRANSACTION = (
+    "the session has no open transaction (it is new, committed, rolled back or closed); "
+    f"add the business data first, or use `with session.begin():`. {SERVICE_COMMITS}"
+)
 
 
 def run(caller: Caller, statement: Statement) -> int:
@@ -91,7 +95,7 @@ def begin_on_sqlite(connection: Connection) -> None:
 
 
 def begin_writing_on_sqlite(connection: Connection) -> None:
-    """The same with the write lock, which a transaction that has read may not get any more."""
+    """Begin with SQLite's write lock, which a transaction may fail to get after it has read."""
     if connection.dialect.name == "sqlite" and not _in_transaction(connection):
         require(connection)  # a driver in autocommit mode may ignore the commit
         connection.exec_driver_sql("BEGIN IMMEDIATE")
@@ -435,11 +439,7 @@ def _connection(caller: Caller) -> Connection:
     if not caller.in_transaction() and caller in sessions.outer_transactions:
         caller.begin()
     if not caller.in_transaction():
-        raise NoTransaction(
-            "the session has no open transaction (it is new, committed, rolled back or closed); "
-            f"add the business data first, or use `with session.begin():`. {SERVICE_COMMITS}",
-            opening="with session.begin():",
-        )
+        raise NoTransaction(NO_SESSION_TRANSACTION, opening="with session.begin():")
     try:
         return sessions.join(caller, {})
     except UnboundExecutionError as error:

@@ -6,7 +6,7 @@ from typing import TYPE_CHECKING
 
 from postroom._internal.lazy import delaying_forks
 from postroom.broker import Delivery, Subscriber
-from postroom.chain import outside_block
+from postroom.chain import outside_chain_block
 from postroom.consumer.options import ConsumerOptions
 from postroom.consumer.result import Result
 from postroom.tracing import tracer
@@ -41,7 +41,7 @@ class Consumer(ConsumerOptions):
         """
         options = replace(self, mode="store-first") if self.check_stored_only() else self
         # The caller's span and chain, such as those of a web app's startup, are unrelated.
-        with tracer().detached(), outside_block():
+        with tracer().detached(), outside_chain_block():
             await _load_runtime()(options, stop, getattr(broker, "name", "")).run(broker)
 
     async def step(self, delivery: Delivery) -> Result:

@@ -4,7 +4,7 @@ import re
 from uuid import UUID, uuid5
 
 from postroom.abilities.tasks import DeadWithHook
-from postroom.chain import CAUSATION, as_prepared, caused_by, chained
+from postroom.chain import CAUSATION, caused_by, chained, keeping_chain_headers
 from postroom.consumer.task_rules import ERROR, HOOK_SUFFIX, TICK
 from postroom.message import Limits, Message
 from postroom.outcome import Dead
@@ -32,7 +32,7 @@ def with_hook(dead: Dead, consumer: str, call: Message, message_id: str) -> Dead
     hook = Message(
         id=message_id, type=hook_type, topic=hook_type, payload=call.payload, headers=call.headers
     )
-    with caused_by(call), as_prepared():
+    with caused_by(call), keeping_chain_headers():
         hook = chained(hook, trace=True, max_header_bytes=Limits().max_headers_bytes)
     headers = {**hook.headers, ERROR: dead.error.partition("\n")[0][:_MAX_ERROR]}
     if TICK in call.headers:

@@ -12,7 +12,7 @@ from postroom import events
 from postroom._internal.clock import Clock, SystemClock
 from postroom._internal.tasks import cancel_until_done, task_group, timeout_after
 from postroom._observers import Observers
-from postroom.chain import outside_block
+from postroom.chain import outside_chain_block
 from postroom.errors import PostroomError, StoreError, printable
 from postroom.events import Observer
 from postroom.relay.intervals import Intervals
@@ -87,7 +87,7 @@ class LaneOwner:
         # The caller's span and chain, such as those of a web app's startup, are unrelated.
         with (
             tracer().detached(),
-            outside_block(),
+            outside_chain_block(),
             joined(member, self._store, self._clock) as self._group,
         ):
             await self._run(stop)

@@ -13,15 +13,14 @@ from sqlalchemy.orm import Session, SessionTransaction, scoped_session
 
 from postroom._derived_ids import require_single_cause
 from postroom._internal.combinations import warn_once
-from postroom.chain import as_prepared, shared_with
+from postroom.chain import keeping_chain_headers, only_common_headers
 from postroom.codecs import PutOptions
 from postroom.codecs.encoding import may_block
 from postroom.codecs.unique import Unique, options_of
 from postroom.connections import require_transaction
 from postroom.connections.await_check import must_await
-from postroom.connections.captures import SERVICE_COMMITS
 from postroom.connections.late_puts import note_put
-from postroom.connections.sqlalchemy import autoflush
+from postroom.connections.sqlalchemy import NO_SESSION_TRANSACTION, autoflush
 from postroom.connections.sqlalchemy_sessions import (
     UNBOUND,
     check_outer_commit,
@@ -55,9 +54,9 @@ from postroom.store import Writer, driver_of
 
 Bound = TypeVar("Bound", bound=Sessions)
 T = TypeVar("T")
-_OTHER_BLOCK = (
-    "its events lack headers, because a chain_headers block in which it may have changed ended "
-    "before they were collected"
+_UNKNOWN_BLOCK = (
+    "a chain_headers block ended before this object's events were collected, so they do not get "
+    "that block's headers"
 )
 
 TRANSACTION_LISTENERS = {
@@ -199,11 +198,7 @@ class SessionOutbox:
             session.begin()  # with `savepoint_commits`, the consumer's transaction is still open
         owner = current(session)
         if owner is None:
-            raise NoTransaction(
-                "the session has no open transaction (it is new, committed, rolled back or "
-                "closed); add the business data first, or use `with session.begin():`. "
-                + SERVICE_COMMITS
-            )
+            raise NoTransaction(NO_SESSION_TRANSACTION)
         pending = session.info.get(self)
         if pending is None:
             raise PutRefused(
@@ -280,7 +275,7 @@ class SessionOutbox:
         connection = self._connection(session)
         if unique.until_start:
             # Its row is its claim. Writing it early is safe: it takes its place when it is due.
-            with as_prepared():
+            with keeping_chain_headers():
                 item.is_duplicate = not outbox.put(connection, item.message, **options_of(unique))
         else:
             item.is_duplicate = not claim_for(outbox, connection, item.message, unique)
@@ -422,11 +417,11 @@ class SessionOutbox:
             for pull in self._pulls_of(instance):
                 if events := tuple(pull(instance)):
                     require_single_cause()
-                    # Nothing shows in which of two blocks it has recorded them.
+                    # An event does not say in which block the object recorded it.
                     other_block = pending.other_block_of(instance)
                     if other_block:
-                        warn_once(type(instance).__name__, _OTHER_BLOCK, "commit in that block")
-                    with shared_with(other_block) if other_block else nullcontext():
+                        warn_once(type(instance).__name__, _UNKNOWN_BLOCK, "commit in the block")
+                    with only_common_headers(other_block) if other_block else nullcontext():
                         self._queue_recorded(pending, events, owner, instance)
 
     def _collect_now(self, session: Session) -> None:
@@ -473,7 +468,7 @@ class SessionOutbox:
                     for part in _chunks(list(items), self._limits):
                         messages = [item.message for item in part]
                         options = options_of(_unclaimed(part[0]))
-                        with as_prepared():
+                        with keeping_chain_headers():
                             written = outbox.put(connection, *messages, **options)
                         for item in part:
                             item.is_duplicate = not written

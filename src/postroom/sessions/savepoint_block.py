@@ -42,7 +42,7 @@ def savepoint_block(session: Any) -> Any:
 
 @contextmanager
 def in_new_session(factory: Any) -> Iterator[Any]:
-    """The same on a new session, which it closes."""
+    """Run the block on a new session, and close that session afterwards."""
     with factory() as session, _block(session):
         yield session
 
@@ -65,7 +65,7 @@ async def _async_block(session: AnySession) -> AsyncIterator[Any]:
 
 @contextmanager
 def _block(given: AnySession) -> Iterator[Any]:
-    """It sets no context variable: FastAPI may end a sync dependency in another thread."""
+    """Run the block without context variables: FastAPI may end a dependency in another thread."""
     session = sync_session(given)
     if session.twophase:
         raise TypeError("savepoint_commits does not work on a session with twophase=True")

@@ -2,7 +2,7 @@
 
 import sys
 from collections import Counter
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 from contextlib import redirect_stdout
 from dataclasses import asdict, fields
 from pathlib import Path
@@ -76,9 +76,8 @@ def rehearse(
     if against:
         result = _rehearse_documents(context, named, against, ignore or ())
         _print_documents(result, as_json=as_json)
-        if is_refused := strict and _has_warning(result):
-            eprint("--strict fails for the warnings above")
-        is_failed = result.failures or _is_empty(result) or is_refused
+        fails_strict = strict and _report_strict_failure([result])
+        is_failed = result.failures or _is_empty(result) or fails_strict
         raise typer.Exit(Exit.PROBLEM if is_failed else 0)
     consumers = chosen_consumers(context, named)
 
@@ -103,7 +102,8 @@ def rehearse(
         ]
         failures = sum(result.failures for result in results.values())
         is_empty = sample and all(map(_is_empty, results.values()))
-        if failures or is_empty or (strict and any(map(_has_warning, results.values()))):
+        fails_strict = strict and _report_strict_failure(results.values())
+        if failures or is_empty or fails_strict:
             targets.exit_code = max(targets.exit_code, Exit.PROBLEM)
         if as_json:
             outboxes = targets.document(results, lambda result: {"failures": result.failures})
@@ -144,8 +144,12 @@ def _print_documents(result: Rehearsal, *, as_json: bool) -> None:
         _print(rows, result.failures)
 
 
-def _has_warning(result: Rehearsal) -> bool:
-    return any(notice.level == "warning" for notice in result.warnings)
+def _report_strict_failure(results: Iterable[Rehearsal]) -> bool:
+    """Return whether a result has a warning, and if so say why the command fails."""
+    has_warning = any(notice.level == "warning" for each in results for notice in each.warnings)
+    if has_warning:
+        eprint("--strict fails for the warnings above")
+    return has_warning
 
 
 def _is_empty(result: Rehearsal) -> bool:

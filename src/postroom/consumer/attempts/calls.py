@@ -19,7 +19,7 @@ from postroom._internal.cache import BoundedCache
 from postroom._internal.combinations import warn_once
 from postroom.abilities.store_extensions import CallGroups
 from postroom.abilities.workers import RecordsWorkers
-from postroom.chain import caused_by, leave_block
+from postroom.chain import caused_by, clear_chain_block
 from postroom.connections import persistently_async
 from postroom.connections.await_check import AwaitCheck
 from postroom.connections.call_scope import CallScope, call_sessions_of
@@ -375,7 +375,7 @@ class Calls:
         scope: ContextScope,
     ) -> None:
         """Call the handler, in its task or thread; raise if it leaves a put unawaited."""
-        leave_block()
+        clear_chain_block()
         message = attempt.message
         awaited = isinstance(context, AsyncCallContext)
         # Only `context.put` commits with the inbox row; it takes its ids from the scope.

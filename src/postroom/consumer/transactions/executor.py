@@ -28,7 +28,7 @@ from typing import Any, TypeVar, cast
 from postroom._derived_ids import connections_in_use, without_cause
 from postroom._internal.tasks import timeout_after
 from postroom._observers import Observers
-from postroom.chain import as_prepared, leave_block
+from postroom.chain import clear_chain_block, keeping_chain_headers
 from postroom.codecs.unique import options_of
 from postroom.connections.at_once import Awaited
 from postroom.connections.await_check import HookAwaitCheck, is_sqlalchemy, running_task_or_thread
@@ -165,7 +165,7 @@ class Executor:
         self, work: Work[T], cause: Message | None, span: ProcessSpan, job: "Job"
     ) -> T:
         """Begin, work and commit, in the job's task or thread."""
-        leave_block()
+        clear_chain_block()
         options = self.options
         scope = ContextScope(options.follow_up_ids)
         as_cause: AbstractContextManager[None] = _NOTHING
@@ -372,7 +372,7 @@ class Transaction:
     async def put(self, prepared: PreparedPut) -> None:
         """Write prepared messages to the outbox."""
         options = options_of(prepared.unique)
-        with as_prepared():
+        with keeping_chain_headers():
             if isinstance(self._outbox, ScopedOutbox):
                 await self._outbox.put(self.connection, *prepared.messages, **options)
             else:

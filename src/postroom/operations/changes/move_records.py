@@ -82,9 +82,9 @@ class RecordMove:
         old = self._old
         handled = await old.tables.handled_times(old.name, [row.message.id for row in rows])
         messages = (row.message for row in rows if row.message.id not in handled)
-        return {message.id: self._has_handler_since(message) for message in messages}
+        return {message.id: self._handler_added_at(message) for message in messages}
 
-    def _has_handler_since(self, message: Message) -> datetime:
+    def _handler_added_at(self, message: Message) -> datetime:
         history = self._new.histories.get(self._new.consumer.handlers.type_of(message))
         if history is None or history.is_given_up:
             return FOREVER
@@ -114,7 +114,7 @@ class RecordMove:
             Message(id=row_id, type=kind, topic=topic, payload=b"") for row_id, kind, topic in known
         )
         moving = filter(self._plan.moving_type, messages)
-        if times := {message.id: self._has_handler_since(message) for message in moving}:
+        if times := {message.id: self._handler_added_at(message) for message in moving}:
             await self._new.tables.unmark(self._new.name, times)
 
     def _has_other_handler(self, kind: str, topic: str) -> bool:

@@ -57,7 +57,6 @@ class _Message(msgspec.Struct):
 class Contract(NamedTuple):
     """One type that a document's application sends to one channel."""
 
-    file: str
     route: Route
     """Has the channel's exchange, queue or stream."""
     template: Message
@@ -96,12 +95,12 @@ def read_contracts(path: Path) -> list[Contract]:
     if document[FORMAT_KEY] != FORMAT:
         raise SettingsError(f"{path}: has a newer format; upgrade Postroom to read it")
     try:
-        return _contracts(str(path), document)
+        return _contracts(document)
     except (ValueError, RecursionError) as error:  # msgspec's errors too
         raise SettingsError(f"{path}: malformed: {error}; {_WRITE_IT}") from error
 
 
-def _contracts(file: str, document: dict[str, Any]) -> list[Contract]:
+def _contracts(document: dict[str, Any]) -> list[Contract]:
     contracts = []
     operations = _resolved(document, {"$ref": "#/operations"}, dict[str, _Operation])
     for operation in (each for each in operations.values() if each.action == "send"):
@@ -117,7 +116,7 @@ def _contracts(file: str, document: dict[str, Any]) -> list[Contract]:
                 content_type=described.content_type or "application/json",
                 headers={} if described.revision == 1 else {REVISION: str(described.revision)},
             )
-            contracts.append(Contract(file, route, template, described))
+            contracts.append(Contract(route, template, described))
     return contracts
 
 

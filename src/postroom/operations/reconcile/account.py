@@ -94,7 +94,7 @@ class Account:
         self._unknown[_DOWN] += len(expected)
 
     async def _count_handled_by_former(self, rows: Sequence[SentRow]) -> None:
-        """They stay missing, because a repair is also how a new handler gets a backfill."""
+        """Count them for a warning; they stay missing, as a repair also backfills a new handler."""
         sources = self._sources
         if rows and self._takeovers is None:
             stores = [home.store for home in sources.databases if not home.down]
