@@ -16,9 +16,11 @@ from postroom.abilities.workers import HandlerStats
 from postroom.checks.finding import POSTROOM
 from postroom.cli.views.status import overview_screen
 from postroom.consumer.attempts import running
+from postroom.errors import StoreUnavailable
 from postroom.message import State
 from postroom.operations import Operations
 from postroom.operations.status import stalls
+from postroom.operations.status.doctor import fix_for
 from postroom.operations.status.model import Overview
 from postroom.operations.status.reader import StatusReader
 from postroom.retry import Backoff
@@ -297,6 +299,47 @@ async def test_the_lock_is_named_although_timeouts_end_each_attempt(shop):
 
 @pytest.mark.soak
 @on("postgresql-rabbitmq", "mysql-nats", "mariadb-redis")
+@pytest.mark.parametrize("timeout", [None, 6])
+async def test_a_lock_on_one_key_is_named_while_other_keys_continue(shop, monkeypatch, timeout):
+    monkeypatch.setattr(running, "LONG", 0.1)
+    monkeypatch.setattr(stalls, "STALLED_AFTER", timedelta(seconds=5))
+    url = shop.store_url
+    execute(url, "create table totals (n int)", "insert into totals values (0)")
+    async with shop.deployed() as app:
+        consumer = app.consumer("billing", concurrency=4, lease=3, timeout=timeout)
+
+        @consumer.on(f"{shop.prefix}paid", into=dict)
+        def invoice(_body, context):
+            if context.message.key == "locked":
+                context.connection.execute(text("update totals set n = n + 1"))
+            shop.effects.append(context.message.key)
+
+        async def warnings_under_traffic():
+            handled = len(shop.effects)
+            shop.put(app, "paid", "free")
+            await shop.handled(handled + 1)
+            return warnings_of(await Operations(app).status())
+
+        async with shop.running(app), app.running_relay():
+            with session_with(url, "update totals set n = 9") as session:
+                shop.put(app, "paid", "locked")
+
+                (warning,) = await until(warnings_under_traffic, within=30)
+
+                assert "invoice has been running for" in warning
+                assert f"session {session} (" in warning
+                assert "cancel" not in warning
+                if url.startswith("postgresql"):  # MySQL may list other candidates first
+                    await asyncio.to_thread(execute, url, warning.split("`")[1])
+                    await until(lambda: "locked" in shop.effects)
+
+            await until(lambda: "locked" in shop.effects)
+            await until(lambda: has_ended(app))
+    assert shop.effects.count("locked") == 1
+
+
+@pytest.mark.soak
+@on("postgresql-rabbitmq", "mysql-nats", "mariadb-redis")
 @pytest.mark.usefixtures("quick")
 async def test_a_role_that_may_not_look_is_told_the_grant(shop):
     url, role = make_url(shop.store_url), f"viewer_{uuid4().hex[:8]}"
@@ -356,6 +399,24 @@ async def test_the_holder_is_named_although_lock_timeouts_pause_the_consumer(sho
             (warning,) = await until(warning_while_paused)
 
     assert f"session {session} (" in warning
+
+
+@pytest.mark.soak
+@pytest.mark.timeout(200)
+@on("postgresql-rabbitmq")
+async def test_a_status_that_times_out_on_a_locked_inbox_advises_to_find_the_lock(shop):
+    async with shop.deployed(billing="paid") as app:
+        async with shop.running(app):
+            pass  # creates the topology
+
+        with (
+            session_with(shop.store_url, "lock table postroom_inbox"),
+            pytest.raises(StoreUnavailable) as timeout,
+        ):
+            await Operations(app).status()
+
+        assert "a session that locks Postroom's tables" in fix_for(timeout.value)
+        assert [inbox.name for inbox in (await Operations(app).status()).consumers] == ["billing"]
 
 
 @on("postgresql-rabbitmq")

@@ -570,7 +570,8 @@ class RedisBroker:
                 raise BrokerUnavailable(
                     f"the group {group!r} of topic {topic!r} no longer existed "
                     "(deleted, flushed, or lost in a failover); it was recreated, "
-                    "and starts at the oldest entry"
+                    "and starts at the oldest entry; "
+                    "check for lost messages with `postroom reconcile`"
                 )
             if not self._declare:
                 raise self._consumer(group, names=parts[exists.index(False)]).missing_error(topic)

@@ -84,6 +84,14 @@ def _fix_store(settings: Settings, owner: str | None = None) -> str:
     return f"fix that, or correct {place} if another database is meant"
 
 
+def _fix_outage(error: StoreUnavailable, place: str) -> str:
+    if too_many_connections(error):
+        return "make the workers' pools smaller: see docs/guides/hosted-databases.md"
+    if "a statement timed out" in error.reason:
+        return "look for a session that locks Postroom's tables, such as a migration"
+    return f"nothing was changed; set {place} if another database is meant"
+
+
 def fix_for(
     error: PostroomError, settings: Settings | None = None, broker_name: str = DEFAULT_BROKER
 ) -> str:
@@ -94,11 +102,7 @@ def fix_for(
     states_own_fix = is_foreign or " handlers" in error.reason or CANNOT_OPEN in error.reason
     match error:
         case StoreUnavailable():
-            return (
-                "make the workers' pools smaller: see docs/guides/hosted-databases.md"
-                if too_many_connections(error)
-                else f"nothing was changed; set {store} if another database is meant"
-            )
+            return _fix_outage(error, store)
         case TopologyMissing() if not is_foreign:
             return (
                 "messages wait in the outbox meanwhile; if it exists under another name, add that "

@@ -19,7 +19,7 @@ from postroom.message import State
 from postroom.observe.stalls import WATCH
 from postroom.operations.groups import consumer_of_group
 from postroom.operations.notices import counted
-from postroom.operations.running import pausing_messages
+from postroom.operations.running import RunningMessage, pausing_messages
 from postroom.operations.sources import Sources
 from postroom.operations.status.attempts import is_within_own_limit
 from postroom.operations.status.model import ConsumerStatus, Status
@@ -99,11 +99,14 @@ class Stalls:
         ):
             since = since if is_stalled else succeeded_at
         elif not (is_stalled or is_hidden):
-            return None
+            return await _blocked_attempts(inbox, status.at, sources)
         locks = await _lock_holders(inbox, sources, status.at - min([since, *starts]))
         if not (is_stalled or locks.is_cause):
             return None
-        return _stall_finding(inbox, status.at - since, waiting, locks, sources)
+        problem = f"nothing has been handled for {span(status.at - since)}"
+        if waiting:
+            problem += f", and {counted(waiting, 'message')} {'wait' if waiting > 1 else 'waits'}"
+        return _stall_finding(inbox, problem, locks, sources)
 
 
 def with_causes(
@@ -158,6 +161,29 @@ def _may_wait(workers: Sequence[Worker]) -> bool:
     return all(worker.is_standing_by or worker.state == "stopping" for worker in workers)
 
 
+async def _blocked_attempts(
+    inbox: ConsumerStatus, now: datetime, sources: Sources
+) -> StatusFinding | None:
+    """Return a warning if a lock holds up some keys while the others continue."""
+    suspects = [attempt for attempt in inbox.attempts if _may_be_blocked(attempt, now)]
+    if not suspects:
+        return None
+    oldest = suspects[0]
+    age = now - oldest.started_at
+    locks = await _lock_holders(inbox, sources, age)
+    if not locks.is_cause:
+        return None
+    problem = f"attempt {oldest.attempt} of {oldest.handler} has been running for {span(age)}"
+    return _stall_finding(inbox, problem, locks, sources)
+
+
+def _may_be_blocked(attempt: RunningMessage, now: datetime) -> bool:
+    # With a timeout, a lock shows as one long retry after another.
+    if attempt.attempt > 1:
+        return True
+    return now - attempt.started_at >= STALLED_AFTER and not is_within_own_limit(attempt, now)
+
+
 async def _lock_holders(inbox: ConsumerStatus, sources: Sources, age: timedelta) -> LockHolders:
     store = sources.inbox(inbox.name).store
     if not isinstance(store, FindsLockHolders):
@@ -170,11 +196,8 @@ async def _lock_holders(inbox: ConsumerStatus, sources: Sources, age: timedelta)
 
 
 def _stall_finding(
-    inbox: ConsumerStatus, age: timedelta, waiting: int, locks: LockHolders, sources: Sources
+    inbox: ConsumerStatus, problem: str, locks: LockHolders, sources: Sources
 ) -> StatusFinding:
-    problem = f"nothing has been handled for {span(age)}"
-    if waiting:
-        problem += f", and {counted(waiting, 'message')} {'wait' if waiting > 1 else 'waits'}"
     command: tuple[str, ...] = ()
     sessions = (" and " if locks.is_exact else " or ").join(map(_session, locks.holders))
     if locks.is_cause:
