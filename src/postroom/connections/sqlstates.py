@@ -10,6 +10,8 @@ from postroom.errors import PostroomError
 IN_FAILED_TRANSACTION = "25P02"
 _POOLER_ERROR = "08P01"
 _WRONG_PASSWORD = "28P01"  # noqa: S105 - an error code
+STATEMENT_TIMEOUT = "a statement timed out or was cancelled"
+"""The reason in a store's error, by which `doctor` chooses its advice."""
 DISK_FULL = "53100"
 _SERIALIZATION = "40001"
 UNIQUE_VIOLATION = "23505"

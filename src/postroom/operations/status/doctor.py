@@ -16,6 +16,7 @@ from postroom.checks.finding import POSTROOM, Finding, Program, diagnosed
 from postroom.checks.routes import RouteCheck, older_relays, own_topology, unsent_rows
 from postroom.checks.takeovers import takeover_warnings
 from postroom.connections.outages import too_many_connections
+from postroom.connections.sqlstates import STATEMENT_TIMEOUT
 from postroom.consumer import Consumer
 from postroom.errors import (
     BrokerUnavailable,
@@ -87,7 +88,7 @@ def _fix_store(settings: Settings, owner: str | None = None) -> str:
 def _fix_outage(error: StoreUnavailable, place: str) -> str:
     if too_many_connections(error):
         return "make the workers' pools smaller: see docs/guides/hosted-databases.md"
-    if "a statement timed out" in error.reason:
+    if STATEMENT_TIMEOUT in error.reason:
         return "look for a session that locks Postroom's tables, such as a migration"
     return f"nothing was changed; set {place} if another database is meant"
 

@@ -99,7 +99,7 @@ class Stalls:
         ):
             since = since if is_stalled else succeeded_at
         elif not (is_stalled or is_hidden):
-            return await _blocked_attempts(inbox, status.at, sources)
+            return await _partial_stall(inbox, status.at, sources)
         locks = await _lock_holders(inbox, sources, status.at - min([since, *starts]))
         if not (is_stalled or locks.is_cause):
             return None
@@ -161,7 +161,7 @@ def _may_wait(workers: Sequence[Worker]) -> bool:
     return all(worker.is_standing_by or worker.state == "stopping" for worker in workers)
 
 
-async def _blocked_attempts(
+async def _partial_stall(
     inbox: ConsumerStatus, now: datetime, sources: Sources
 ) -> StatusFinding | None:
     """Return a warning if a lock holds up some keys while the others continue."""

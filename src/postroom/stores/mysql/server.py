@@ -11,6 +11,7 @@ from postroom._internal.redact import redacted
 from postroom._internal.tasks import timeout_after
 from postroom.connections import mysql_errors
 from postroom.connections.outages import too_many_connections
+from postroom.connections.sqlstates import STATEMENT_TIMEOUT
 from postroom.errors import StoreError, StoreUnavailable
 from postroom.stores.connecting import as_connection_error
 from postroom.stores.mysql.connection import MysqlConnection, log_in
@@ -108,7 +109,7 @@ class MysqlServer:
         text = str(error.args[-1])
         reason = mysql_errors.outage_reason(number)
         if number in mysql_errors.INTERRUPTED:
-            reason = "a statement timed out or was cancelled"
+            reason = STATEMENT_TIMEOUT
         if reason:
             return StoreUnavailable(f"{self.location}: {reason} ({number}: {text})")
         fix = f": {_FIXES[number]}" if number in _FIXES else ""

@@ -3,7 +3,7 @@
 import asyncpg
 
 from postroom.connections.redaction import error_text
-from postroom.connections.sqlstates import missing, outage_reason, sqlstate
+from postroom.connections.sqlstates import STATEMENT_TIMEOUT, missing, outage_reason, sqlstate
 from postroom.errors import StoreError, StoreUnavailable
 
 CLIENT_ERRORS = (
@@ -25,7 +25,7 @@ _LOCK_NOT_AVAILABLE = "55P03"
 _STORE_OUTAGES = {
     "53200": "the server is out of memory",
     "53400": "a configured limit of the server was reached",
-    "57014": "a statement timed out or was cancelled",
+    "57014": STATEMENT_TIMEOUT,
     "25P03": "an idle transaction timed out, probably because this process was suspended",
     "25P04": "a transaction timed out",
     "XX000": "the server or its pooler reported an internal error",
