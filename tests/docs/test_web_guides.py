@@ -5,6 +5,7 @@ import socket
 import sqlite3
 from contextlib import closing, contextmanager
 from datetime import timedelta
+from textwrap import dedent
 from uuid import uuid4
 
 import httpx
@@ -15,6 +16,7 @@ import redis
 from postroom import Message, Postroom, Settings
 from postroom.stores.postgresql import PostgresqlStore
 from tests.support.manual import (
+    ROOT,
     blocks,
     follow,
     matches,
@@ -42,6 +44,26 @@ begin
 end $$;
 create constraint trigger fail_once after insert on parcel deferrable initially deferred
 for each row execute function fail_once();
+"""
+RECEIPT_TASKS = """
+from pathlib import Path
+from celery import shared_task
+from postroom import RetryAfter
+from postroom.integrations.django import task
+
+def send(order_id):
+    if not (marker := Path("failed once")).exists():
+        marker.touch()
+        raise RetryAfter(0.001)
+    print("receipt for", order_id)
+"""
+CELERY_APP = """
+import os
+from celery import Celery
+
+os.environ["DJANGO_SETTINGS_MODULE"] = "mysite.settings"
+app = Celery(broker={url!r}, broker_transport_options={{"global_keyprefix": {prefix!r}}})
+app.autodiscover_tasks()
 """
 
 
@@ -216,3 +238,35 @@ def test_the_celery_recipe(server, postgresql, tmp_path):
 
     assert "the first commit fails" in (tmp_path / "log").read_text()
     assert parcels() == ["1", "2"]
+
+
+@pytest.mark.soak
+@pytest.mark.parametrize("server", needed(redis_servers()[:1], "Redis"))
+def test_a_call_that_celery_still_has_is_retried_by_postroom(server, tmp_path):
+    settings = next(block for block in blocks("docs/guides/django.md") if block.title)
+    page = (ROOT / "docs/guides/from-celery.md").read_text()
+    declarations = dedent(
+        re.search(r"^    ```python\n(.*?)^    ```", page, re.DOTALL | re.MULTILINE)[1]
+    )
+    prefix = f"{uuid4().hex}:"
+    run("django-admin startproject mysite . && python manage.py startapp shop", tmp_path)
+    with (tmp_path / settings.title).open("a") as file:
+        file.write(settings.text)
+    tasks = RECEIPT_TASKS + declarations.replace(": ...", ": send(order_id)")
+    (tmp_path / "shop/tasks.py").write_text(tasks)
+    (tmp_path / "old.py").write_text(CELERY_APP.format(url=server.url, prefix=prefix))
+    run("python manage.py migrate -v 0", tmp_path)
+
+    with closing(redis.Redis.from_url(server.url)) as client:
+        try:
+            run("celery -A old call shop.tasks.send_receipt --args '[42]'", tmp_path)
+            with running(tmp_path, "celery", "-A", "old", "worker", "-c", "2", "-l", "info"):
+                wait(lambda: re.search("succeeded in|raised", (tmp_path / "log").read_text()))
+        finally:
+            for key in client.scan_iter(f"{prefix}*"):
+                client.delete(key)
+
+    assert "succeeded in" in (tmp_path / "log").read_text()
+    # The first worker can exit before the retry is due.
+    outputs = [run("python manage.py postroom run --until-empty", tmp_path) for _ in range(2)]
+    assert "".join(outputs) == "receipt for 42\n"

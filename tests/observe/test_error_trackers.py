@@ -23,7 +23,8 @@ from postroom.message import SENSITIVE
 from postroom.observe.logs import LogObserver
 from postroom.web.errors import page_error
 from tests.observe.tracing import BrokenTracingError, traces
-from tests.support.tasks import TWICE
+from tests.support.manual import blocks
+from tests.support.tasks import ONCE, TWICE
 from tests.support.waiting import until
 from tests.support.webhooks import sender
 
@@ -189,6 +190,51 @@ async def test_an_ordinary_task_keeps_its_frames_and_variables(app, sentry):
     (event,) = json.loads(sentry.text("event=dead-lettered"))
     frame = event["exception"]["values"][-1]["stacktrace"]["frames"][-1]
     assert (frame["function"], frame["vars"]) == ("fail", {"code": repr(CODE)})
+
+
+@pytest.mark.parametrize(
+    ("is_async", "transaction"), [(False, True), (False, False), (True, False)]
+)
+async def test_the_middleware_of_the_manual_keeps_a_user_to_one_task(
+    tmp_path, sentry, is_async, transaction
+):
+    page = blocks("docs/guides/middleware.md")
+    (recipe,) = (block for block in page if "isolation_scope" in block.text)
+    engine = sa.create_engine(f"sqlite:///{tmp_path}/shop.db")
+    names = {
+        "Postroom": Postroom,
+        "engine": engine,
+        "AMQP_URL": "memory:",
+        "sentry_sdk": sentry_sdk,
+    }
+    exec(recipe.text, names)  # noqa: S102 - the program stands in our own page
+    app = names["app"]
+
+    def greet(user: str | None):
+        if user is not None:
+            sentry_sdk.set_user({"id": user})
+        sentry_sdk.capture_message(f"hello {user}")
+        raise ValueError(user)
+
+    async def greet_async(user: str | None):
+        greet(user)
+
+    def errors():
+        return [event for event in sentry.events if not {"message", "logentry"} & set(event)]
+
+    task = app.task(retry=ONCE, transaction=transaction)(greet_async if is_async else greet)
+    async with app:
+        await app.store.migrate()
+        with app.begin() as session:
+            task.defer(session, "ada")
+            task.defer(session, None)
+        async with app.running_consumer(app.consumers[0]):
+            await until(lambda: len(errors()) == 2)
+    engine.dispose()
+
+    users = {event["message"]: event.get("user") for event in sentry.events if "message" in event}
+    assert users == {"hello ada": {"id": "ada"}, "hello None": None}
+    assert {error["exception"]["values"][-1]["value"] for error in errors()} == {"ada", "None"}
 
 
 async def test_an_error_that_keeps_its_text_loses_its_frames(app, sentry):
