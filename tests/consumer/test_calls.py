@@ -10,6 +10,7 @@ from dataclasses import replace
 import pytest
 
 from postroom import Backoff, Consumer, IgnoreStale, ParkGaps, Postroom, Query, RetryAfter, events
+from postroom.consumer.attempts.calls import Calls
 from postroom.consumer.transactions.shared_steps import SharedStep
 from postroom.errors import NoTransaction, SettingsError, StoreUnavailable
 from postroom.inbox import Inbox
@@ -224,6 +225,33 @@ async def test_a_call_is_not_recorded_after_its_lane_has_moved(server):
     assert "lost its lease" in errors(server)[0]
     assert not await invoices(server)
     assert server.query("select count(*) from postroom_inbox") == [(0,)]
+
+
+async def test_a_shared_commit_records_no_call_after_the_lanes_have_moved(server, monkeypatch):
+    commits = record_calls(monkeypatch, Calls, "_record_together")
+    run = SharedStep.run
+    waiting, moved = [], asyncio.Event()
+
+    async def held_back(step, row, **options):
+        waiting.append(row)
+        await moved.wait()
+        return await run(step, row, **options)
+
+    async def call(order):
+        pass  # a call with a put would commit alone
+
+    monkeypatch.setattr(SharedStep, "run", held_back)
+    store(server, orders(4, keys=4))
+    async with running(server, caller(server, call, concurrency=4, lease="1h")) as stop:
+        await until(lambda: len(waiting) == 4)
+        server.query("update postroom_lane set epoch = epoch + 1, owner = 'peer'")
+        moved.set()
+        await until(lambda: errors(server) or server.count(events.Committed) == 4)
+        stop.set()
+
+    assert max(len(rows) for *_, rows in commits) > 1
+    assert server.query("select count(*) from postroom_inbox") == [(0,)]
+    assert "lost its lease" in errors(server)[0]
 
 
 async def test_a_call_is_cancelled_when_the_lease_expires(server, monkeypatch):

@@ -133,8 +133,7 @@ BUGS = {
         "consumer/attempts/calls.py",
         "run(owned) < len(lanes):",
         "run(owned) < len(lanes) and len(rows) == 1:",
-        "committed without its lane",
-        seed=46,
+        covered_by="tests/consumer/test_calls.py",
     ),
     "failed-shared-commit-counts-as-done": Bug(
         "consumer/attempts/calls.py",
@@ -199,7 +198,7 @@ BUGS = {
         "if not self._running.are_recorded:",
         "if True:",
         "waited for a long call",
-        seed=6,
+        seed=13,
     ),
     "running-row-is-retried": Bug(
         "stores/memory/store.py",
@@ -362,8 +361,7 @@ BUGS = {
         "consumer/failure_hooks.py",
         'str(uuid5(_HOOK_IDS, f"{call.id}/{number}"))',
         'Message(type="", payload=b"").id',
-        "error",
-        seed=36,
+        covered_by="tests/tasks/test_failure_hooks.py",
     ),
     "skipped-ticks-are-not-audited": Bug(
         "consumer/scheduler.py",
@@ -503,7 +501,7 @@ BUGS = {
         "count <= 1 if limit is None else count * 2 < limit",
         "True",
         "delivery spent on waiting",
-        seed=37,
+        seed=79,
     ),
     "ignored-message-is-not-counted": Bug(
         "consumer/attempts/attempt.py",
@@ -687,7 +685,7 @@ BUGS = {
         "self._unconfirmed |= set(self._lanes.values()).difference(busy)",
         "pass",
         "published without a lease",
-        seed=14,
+        seed=29,
     ),
     "sensitive-row-is-kept": Bug(
         "relay/route_worker.py", "if keep and any(", "if False and any(", "secret shown", seed=5
@@ -752,7 +750,7 @@ BUGS = {
         "self.tables.locked |= changed.keys()",
         "pass",
         "edit not seen",
-        seed=5,
+        seed=6,
     ),
     "debounced-call-is-not-repeated-after-a-failover": Bug(
         "consumer/stored/debounces.py", "self._failovers += 1", "pass", "edit not seen", seed=5
