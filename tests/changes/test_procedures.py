@@ -130,6 +130,27 @@ def test_roll_back_after_the_old_code_has_started(follow, system, shop):
     system.check_health()
 
 
+@pytest.mark.soak
+@pytest.mark.slow
+@pytest.mark.timeout(400)
+@only_on("rabbitmq")
+def test_repair_a_topology_that_old_code_has_applied(system, shop):
+    new = replace(shop, consumers={"orders": ["placed"], "billing": ["paid"]})
+    system.begin(*releases(shop, new))
+    guide.follow("Move a handler", system)
+    system.run("postroom topology --apply", release=0)
+    system.await_traffic()
+    system.until(lambda: "no handler takes" in system.run("postroom status"))
+
+    system.run("postroom topology --prune")
+    system.wait_until_caught_up()
+    guide.follow("Move a handler", system)
+    system.finish(resend=True)
+
+    system.check("orders", "billing", order="kind")
+    system.check_health()
+
+
 @procedure("On a local route, or a task")
 @only_on("rabbitmq")  # it is not used
 @pytest.mark.parametrize("paid", ["route", "task"])

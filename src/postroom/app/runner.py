@@ -156,9 +156,10 @@ class Runner:
         application: Sequence[Consumer] = (),
     ) -> None:
         """Run a configured consumer until `stop` is set; `application` has all consumers."""
-        await unless_stopped(self._pause_if_moved(consumer), stop)
+        is_old_code = await unless_stopped(self._pause_if_moved(consumer), stop)
         application = self.application or application
-        await unless_stopped(self._warn_of_takeovers(consumer, application), stop)
+        if not is_old_code:  # the warning would advise the opposite move
+            await unless_stopped(self._warn_of_takeovers(consumer, application), stop)
         accepted_losses.set(self._resources.settings.health.accept_losses)
         first_commit = FirstEffect(consumer)
         consumer = consumer.within(observers=[first_commit])
@@ -176,17 +177,19 @@ class Runner:
             for watcher in watchers:
                 cancel_until_done(watcher)
 
-    async def _pause_if_moved(self, consumer: Consumer) -> None:
-        """Old code after a move would repeat the effects of the consumer that has taken over."""
+    async def _pause_if_moved(self, consumer: Consumer) -> bool:
+        """Pause old code after a move, which would repeat effects; return whether it was paused."""
         store = consumer.store
         if not (isinstance(store, Store) and isinstance(store, Pausable)):
-            return
+            return False
         with suppress(Exception):  # the consumer reports an outage itself
             async with timeout_after(_TAKEOVER_CHECK_SECONDS):
                 if finding := await moved_handlers(store, consumer):
                     self._resources.warn(finding)
                     reason = f"{finding.problem}; {finding.fix}"
                     await store.pause(inbox_route(consumer.name), actor="postroom", reason=reason)
+                    return True
+        return False
 
     async def _warn_of_takeovers(self, consumer: Consumer, application: Sequence[Consumer]) -> None:
         """Not in the background like the other checks, because it must precede the first effect."""

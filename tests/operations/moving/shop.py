@@ -120,14 +120,14 @@ class Shop:
             started = time.monotonic()
             for consumer in app.consumers:
                 await stack.enter_async_context(app.running_consumer(consumer))
-            await until(lambda: self._are_recorded(app))
+            await until(lambda: self.are_recorded(app))
             startup = time.monotonic() - started
             yield
             # Consumers share a type only if they overlap for over half of the first one's run.
             if len(app.consumers) > 1:
                 await asyncio.sleep(started + 2 * startup - time.monotonic())
 
-    async def _are_recorded(self, app):
+    async def are_recorded(self, app):
         alive = {worker.consumer for worker in await app.store.workers() if worker.is_alive}
         return alive >= {consumer.name for consumer in app.consumers}
 

@@ -99,6 +99,35 @@ async def test_a_second_move_repairs_a_mistaken_start_of_old_code(shop, before, 
     assert not any(inbox.operator_pause for inbox in status.consumers)
 
 
+async def test_a_second_move_copies_the_ids_again_after_the_new_consumer_was_retired(shop):
+    async with shop.deployed(**OLD) as app, shop.running(app):
+        await shop.send(app, "placed paid", rounds=3)
+        await shop.handled(6)
+    async with shop.deployed(**SPLIT) as app:
+        await shop.move(app, "billing", "invoicing").apply(actor=ACTOR)
+    async with shop.deployed(**OLD) as app:
+        await Operations(app).retire("invoicing", force=True).apply(actor=ACTOR)
+    await run_briefly(shop, **OLD)
+
+    async with shop.deployed(**SPLIT) as app:
+        result = await shop.move(app, "billing", "invoicing").apply(actor=ACTOR)
+        await shop.finish(app, "placed paid")
+    assert result.ids == 6
+
+
+async def test_old_code_gets_one_piece_of_advice(shop, caplog):
+    await run_old(shop, **OLD)
+    async with shop.deployed(**SPLIT) as app:
+        await shop.move(app, "billing", "invoicing").apply(actor=ACTOR)
+        await shop.finish(app, "paid")
+
+    await run_briefly(shop, **OLD)
+
+    logged = caplog.text + repr(shop.events)
+    assert "repeat the move" in logged
+    assert "move invoicing billing" not in logged
+
+
 async def test_a_second_move_keeps_what_the_old_consumer_has_only_ignored(shop):
     options = {"billing": IGNORES, "invoicing": IGNORES}
     shop.share_topic()
@@ -113,6 +142,68 @@ async def test_a_second_move_keeps_what_the_old_consumer_has_only_ignored(shop):
     async with shop.deployed(options=options, **SPLIT) as app:
         await shop.move(app, "billing", "invoicing").apply(actor=ACTOR)
         await shop.finish(app, "placed paid")
+
+
+@pytest.mark.parametrize("mistakes", [1, 2])
+async def test_a_second_move_keeps_unfinished_messages_whose_ids_the_old_consumer_has(
+    shop, mistakes
+):
+    options = {"billing": IGNORES, "invoicing": IGNORES}
+    shop.share_topic()
+    await run_briefly(shop, options=options, **OLD)
+    async with shop.deployed(options=options, **SPLIT) as app:
+        await shop.move(app, "billing", "invoicing").apply(actor=ACTOR)
+        async with shop.running(app):
+            await shop.leave_unfinished(app, "invoicing", "paid")
+            await until(lambda: _is_drained(app))
+        await shop.move(app, "billing", "invoicing").apply(actor=ACTOR)
+
+    for _ in range(mistakes):
+        await run_briefly(shop, options=options, **OLD)
+        async with shop.deployed(options=options, **SPLIT) as app:
+            result = await shop.move(app, "billing", "invoicing").apply(actor=ACTOR)
+
+    async with shop.deployed(options=options, **SPLIT) as app:
+        await shop.finish(app, "placed paid")
+    assert result.ids == 0
+
+
+async def test_a_second_move_does_not_make_unfinished_messages_stale(shop):
+    options = {name: IGNORES | {"versions": IgnoreStale()} for name in SPLIT}
+    shop.share_topic()
+    await run_briefly(shop, options=options, **OLD)
+    async with shop.deployed(options=options, **SPLIT) as app:
+        await shop.move(app, "billing", "invoicing").apply(actor=ACTOR)
+    async with shop.deployed(options=options, billing="placed") as app, shop.running(app):
+        shop.put(app, "paid", "42", version=1)
+        shop.put(app, "placed", "42", version=2)
+        await shop.publish(app)
+        await shop.handled(1)
+    await run_briefly(shop, options=options, **OLD)
+
+    async with shop.deployed(options=options, **SPLIT) as app:
+        await shop.move(app, "billing", "invoicing").apply(actor=ACTOR)
+        await shop.finish(app, "placed paid")
+
+
+@on("sqlite-embedded", "postgresql-rabbitmq", "postgresql-kafka")
+@pytest.mark.soak_except("embedded")
+async def test_a_second_move_needs_no_group_of_the_old_consumer(shop):
+    await run_old(shop, **OLD)
+    async with shop.deployed(**RENAME) as app:
+        await shop.move(app, "billing", "invoicing").apply(actor=ACTOR)
+    # Without `shop.running`, nothing applies the old topology.
+    async with shop.deployed(**OLD) as app, app.running_consumer(app.consumers[0]):
+        await until(lambda: shop.are_recorded(app))
+
+    async with shop.deployed(**RENAME) as app:
+        await shop.move(app, "billing", "invoicing").apply(actor=ACTOR)
+        await shop.finish(app, "placed paid")
+        status = await Operations(app).status()
+
+    assert [(inbox.name, inbox.operator_pause) for inbox in status.consumers] == [
+        ("invoicing", None)
+    ]
 
 
 @pytest.mark.soak

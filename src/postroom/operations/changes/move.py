@@ -15,7 +15,7 @@ The new consumer skips a broker's retained history, even where the ids are prune
 cancellations, gaps and an operator's pause go along.
 
 Old code that starts after a move binds its group again. If it has handled none of the types, a
-second move stores the new group's backlog first, and deletes no id of the new consumer.
+second move stores the new group's backlog first, and changes no id or version of the new consumer.
 
 If the code lacks the old consumer, it is taken to have had the options of the new one. On SQS and
 Service Bus, the move gives up if a queue has not been empty within 90 seconds. The counts in the
@@ -71,7 +71,7 @@ class Move:
             fix = "move what other consumers now have; then, if it is removed, `postroom retire` it"
             plan.sources.note("not_retired", f"{text}; {fix}")
         queues = await plan.queues(old) if plan.uses_broker else []
-        ids, versions = (0, 0) if plan.is_repeat else await old.tables.count_ids(old.name)
+        ids, versions = await old.tables.count_ids(old.name) if plan.is_first else (0, 0)
         return ConsumerChangeResult(
             types=tuple(plan.types),
             stored=dict(stored),
@@ -98,11 +98,12 @@ class Move:
         if plan.uses_broker:
             await backlog.store_old(is_last=False)
         await records.move_rows()
-        if not plan.is_repeat:
-            if plan.uses_broker:
-                await backlog.store_new()
+        if plan.uses_broker:
+            await backlog.store_new()
+        if plan.is_first:
             await records.copy_ids(counts.ids)
             await records.copy_versions(counts.versions)
+        if not plan.is_repeat:
             await records.move_schedules(actor)
             await records.copy_gaps(actor)
         if plan.uses_broker:

@@ -28,7 +28,7 @@ from postroom.ids import every_delivery
 from postroom.message import Entry, Message, State
 from postroom.operations.changes.consumer_change import require_stopped, stored_pages
 from postroom.operations.changes.drain import group_queues
-from postroom.operations.changes.retire import own_queues_of, require_up
+from postroom.operations.changes.retire import own_queues_of, require_up, retired_at
 from postroom.operations.groups import queue_size
 from postroom.operations.notices import counted
 from postroom.operations.sources import Database, Sources
@@ -121,10 +121,15 @@ class MovePlan:
         )
 
     @property
+    def is_first(self) -> bool:
+        """If not, the old consumer's ids and versions are ahead of the new one's backlog."""
+        return not self.is_repeat and self.earlier_move_at is None
+
+    @property
     def copies_versions(self) -> bool:
         """Versions have no type, so those of types that stay could hide the new consumer's own."""
         is_mixed = self.keeps_own_versions and not self.retires
-        return self.new.consumer.versions is not None and not (is_mixed or self.is_repeat)
+        return self.new.consumer.versions is not None and self.is_first and not is_mixed
 
     @property
     def uses_broker(self) -> bool:
@@ -136,8 +141,8 @@ class MovePlan:
     @property
     def ids_until(self) -> datetime:
         """Later ids do not count: the old consumer ran without the handlers, and only ignored."""
-        if self.earlier_move_at is not None:
-            return self.earlier_move_at
+        if not self.is_first:
+            return NEVER
         histories = map(self.old.histories.get, self.types)
         return max(
             each.ids_until_at if each and each.is_given_up else FOREVER for each in histories
@@ -261,7 +266,7 @@ async def plan_move(
 async def _earlier_move_at(
     old: Side, new: Side, types: Collection[str], moves: Sequence[PastMove]
 ) -> datetime | None:
-    """Return when the types moved, unless `old` has handled or `new` has ignored them since."""
+    """Return when the types moved, if `new` alone has been in charge of them since."""
     last_moves = moved_away(moves, old.name, {})
     times = []
     for name in types:
@@ -272,7 +277,11 @@ async def _earlier_move_at(
             return None
         times.append(move.at)
     earlier_move_at = min(times, default=None)
-    has_ignored = earlier_move_at is not None and any(
+    if earlier_move_at is None:
+        return None
+    if (await retired_at(new.database, new.name) or NEVER) > earlier_move_at:
+        return None  # that has deleted the ids of the earlier move
+    has_ignored = any(
         covers(types, skip.type) and skip.last_at > earlier_move_at for skip in await new.ignored()
     )
     return None if has_ignored else earlier_move_at
@@ -411,7 +420,7 @@ async def _check(plan: MovePlan, *, is_resumed: bool) -> None:
         # A killed move's own subscription may still be listed.
         await require_stopped(side.database, side.name, () if is_resumed else queues)
         backlog += sum(map(queue_size, queues))
-    has_group = old.broker and not (old.is_declared or plan.is_local or plan.is_repeat)
+    has_group = old.broker and plan.is_first and not (old.is_declared or plan.is_local)
     needs_group = has_group and (plan.uses_broker or plan.keeps_name)
     if needs_group and not is_resumed and not await old.queues():
         raise InvalidOperation(
@@ -423,7 +432,7 @@ async def _check(plan: MovePlan, *, is_resumed: bool) -> None:
         _check_topics(plan)
         _check_local_routes(plan)
         _warn_of_versions(plan)
-    if not plan.is_repeat and plan.earlier_move_at is None:
+    if plan.is_first:
         await _warn_of_ignored(plan)
         await _check_shared(plan, backlog)
 

@@ -7,6 +7,7 @@ import json
 from collections import Counter
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, replace
+from datetime import datetime
 from typing import cast
 
 from postroom.abilities.audit_reader import AuditReader
@@ -189,14 +190,23 @@ async def _require_known(database: Database, name: str) -> None:
     known |= set(filter(None, map(consumer_of, await abilities.pauses())))
     if name in known or await scheduled_tasks(database, name):
         return
-    async for record in AuditReader(database.store).new_records():
-        if record.action == RETIRE and record.detail == _detail(name):
-            return
+    if await retired_at(database, name):
+        return
     raise ConsumerNotFound(
         f"{database.title} has no consumer {name!r:.80}, so a group of that name may be another "
         f"service's{f' ({suggestion(name, sorted(known))})' if known else ''}",
         fix="use the application that had it; if its database is gone, pass force=True",
     )
+
+
+async def retired_at(database: Database, name: str) -> datetime | None:
+    """Return when the consumer was last retired, if the audit log shows that."""
+    times = [
+        record.at
+        async for record in AuditReader(database.store).new_records()
+        if record.action == RETIRE and record.detail == _detail(name)
+    ]
+    return max(times, default=None)
 
 
 def _detail(name: str) -> str:
