@@ -55,7 +55,7 @@ class LargePayloads:
             encode=self._encode,
             decode=self._decode,
             blocking=True,
-            server="S3",
+            server_label="S3",
             # This timeout pauses the consumer, so a slow download must reach its own one first.
             decode_timeout=self.download_timeout + _LONGEST_REQUEST,
         )

@@ -260,7 +260,7 @@ class Codec:
     connection error or a timeout raises `CodecUnavailable`."""
     decode_timeout: timedelta = timedelta(seconds=30)
     """How long a consumer waits for a blocking codec before it pauses as in an outage."""
-    server: str = "its schema registry"
+    server_label: str = "its schema registry"
     """What errors call the server of a blocking codec, such as `S3`."""
 
     def __post_init__(self) -> None:

@@ -28,7 +28,7 @@ async def test_a_consumer_pauses_after_the_codecs_timeout(simple, key):
     answered = threading.Event()
     timeout = timedelta(milliseconds=50)
     report = report_class(
-        key, decode=lambda _: answered.wait(), decode_timeout=timeout, server="S3"
+        key, decode=lambda _: answered.wait(), decode_timeout=timeout, server_label="S3"
     )
     consumer = bare_consumer(simple, source=Source())
     consumer.on(report)(lambda _event: None)
@@ -45,7 +45,7 @@ async def test_work_for_several_codecs_gets_the_longest_timeout():
     answered = threading.Event()
     codecs = [
         Codec(decode_timeout=timedelta(milliseconds=10)),
-        Codec(decode_timeout=timedelta(milliseconds=20), server="S3"),
+        Codec(decode_timeout=timedelta(milliseconds=20), server_label="S3"),
     ]
 
     with pytest.raises(CodecUnavailable, match=r"0\.02 s for its schema registry or S3"):
@@ -54,7 +54,7 @@ async def test_work_for_several_codecs_gets_the_longest_timeout():
 
 
 @pytest.mark.parametrize(
-    ("options", "server"), [({}, "its schema registry"), ({"server": "S3"}, "S3")]
+    ("options", "server"), [({}, "its schema registry"), ({"server_label": "S3"}, "S3")]
 )
 def test_an_outage_names_the_server(options, server):
     def fail(*_):
@@ -72,3 +72,12 @@ def test_an_outage_names_the_server(options, server):
 def test_a_timeout_must_be_a_positive_timedelta(timeout):
     with pytest.raises(SettingsError, match="decode_timeout must be"):
         Codec(decode_timeout=timeout)
+
+
+def test_a_subclass_may_have_its_own_server_property():
+    class S3Codec(Codec):
+        @property
+        def server(self):
+            return "s3.example"
+
+    assert S3Codec().server == "s3.example"

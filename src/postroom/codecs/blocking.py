@@ -55,12 +55,12 @@ _CLIENT_MODULES = frozenset(
 async def decode_in_thread(work: Callable[[], T], codecs: Sequence[Codec]) -> T:
     """Like `in_thread`, for work that may call any of these codecs."""
     timeout = max(codec.decode_timeout for codec in codecs)
-    servers = " or ".join(dict.fromkeys(codec.server for codec in codecs))
+    servers = " or ".join(dict.fromkeys(codec.server_label for codec in codecs))
     return await in_thread(work, timeout.total_seconds(), servers)
 
 
 async def in_thread(
-    work: Callable[[], T], timeout: float = TIMEOUT_SECONDS, server: str = _DEFAULTS.server
+    work: Callable[[], T], timeout: float = TIMEOUT_SECONDS, server: str = _DEFAULTS.server_label
 ) -> T:
     """Return the result of the work, which sees this context. Raises CodecUnavailable."""
     future = asyncio.wrap_future(_threads(os.getpid()).submit(partial(copy_context().run, work)))
@@ -82,7 +82,7 @@ def _threads(_pid: int) -> DaemonThreads:
 def outage_in(
     error: BaseException | None,
     handled: BaseException | None = None,
-    server: str = _DEFAULTS.server,
+    server: str = _DEFAULTS.server_label,
 ) -> CodecUnavailable | None:
     """Return an outage if the error or one of its causes says nothing about the message.
 

@@ -85,7 +85,7 @@ def _encoded(codec: Codec, write: Callable[[], object], draft: Message, part: st
         raise InvalidMessage(f"the codec of {draft.type} gave {type(result).__name__}, not bytes")
     # Outside `except`, so that the error of a sensitive message has no context.
     shown = None if is_sensitive(draft) else cause
-    if codec.blocking and (outage := outage_in(cause, sys.exception(), codec.server)):
+    if codec.blocking and (outage := outage_in(cause, sys.exception(), codec.server_label)):
         raise outage from shown
     detail = type(cause).__name__ if shown is None else f"{type(cause).__name__}: {cause}"
     problem = f"the codec of {draft.type} cannot encode its {part}: {detail}"
@@ -124,6 +124,6 @@ def _decoded(codec: Codec, decode: Callable[..., object], *arguments: object) ->
     except (Undecodable, UnknownType):
         raise
     except Exception as error:
-        if codec.blocking and (outage := outage_in(error, handled, codec.server)):
+        if codec.blocking and (outage := outage_in(error, handled, codec.server_label)):
             raise outage from error
         raise ValueError(f"{type(error).__name__}: {error}") from error

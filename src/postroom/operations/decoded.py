@@ -39,7 +39,7 @@ class PayloadDecoder:
             return replace(payload, decoding_error=self._outage)
         try:
             decoded = await in_thread(
-                lambda: _as_json(codec, message), _TIMEOUT_SECONDS, codec.server
+                lambda: _as_json(codec, message), _TIMEOUT_SECONDS, codec.server_label
             )
         except CodecUnavailable as error:
             self._outage = error.reason

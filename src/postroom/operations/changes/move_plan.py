@@ -99,7 +99,7 @@ class MovePlan:
     is_repeat: bool
     """Whether the move has finished before, so that only stored messages can be left."""
     earlier_move_at: datetime | None
-    """Set if this move repairs a mistaken start of old code: when the types first moved."""
+    """Set if this move repairs a mistaken start of old code: when the types last moved."""
 
     @property
     def pause_reason(self) -> str:
@@ -122,7 +122,11 @@ class MovePlan:
 
     @property
     def is_first(self) -> bool:
-        """If not, the old consumer's ids and versions are ahead of the new one's backlog."""
+        """Whether the move neither repeats nor repairs an earlier one.
+
+        Only then are ids and versions copied. After a move, the old consumer also records the
+        messages that it ignores, which the new one may not have handled yet.
+        """
         return not self.is_repeat and self.earlier_move_at is None
 
     @property
@@ -266,7 +270,7 @@ async def plan_move(
 async def _earlier_move_at(
     old: Side, new: Side, types: Collection[str], moves: Sequence[PastMove]
 ) -> datetime | None:
-    """Return when the types moved, if `new` alone has been in charge of them since."""
+    """Return when the types last moved, if that move's ids and versions are still complete."""
     last_moves = moved_away(moves, old.name, {})
     times = []
     for name in types:
@@ -280,7 +284,7 @@ async def _earlier_move_at(
     if earlier_move_at is None:
         return None
     if (await retired_at(new.database, new.name) or NEVER) > earlier_move_at:
-        return None  # that has deleted the ids of the earlier move
+        return None  # the retirement deleted the ids of the earlier move
     has_ignored = any(
         covers(types, skip.type) and skip.last_at > earlier_move_at for skip in await new.ignored()
     )
