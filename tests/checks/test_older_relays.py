@@ -1,8 +1,5 @@
 """`doctor` sees a live relay that would send broker fields and destinations wrongly."""
 
-import asyncio
-import os
-import sys
 from datetime import timedelta
 
 import pytest
@@ -13,14 +10,8 @@ from postroom.operations.sources import Sources
 from postroom.operations.status.doctor import Checker
 from postroom.stores.memory import MemoryStore
 from postroom.testing.clock import ManualClock
-from tests.compat.recordings import releases_with
-from tests.support.rolling_upgrade import old_source
-from tests.support.waiting import until
-
-__all__ = ["old_source"]
 
 OLD_NAME = "web-1-4711-3fa9c210"
-RELEASES = [path for path in releases_with("api.json") if path.name in {"0.1.0", "0.5.0"}]
 TO_EXCHANGE = (Route(exchange="orders"),)
 
 
@@ -65,22 +56,3 @@ async def test_a_destination_needs_a_current_relay(name, expected):
         await app.relay(name="mail").step()
 
         assert await severities(app) == expected
-
-
-@pytest.mark.soak
-@pytest.mark.parametrize("options", [(), ("--name", "mail")], ids=["unnamed", "named"])
-@pytest.mark.parametrize("release", RELEASES, ids=lambda path: path.name)
-async def test_a_released_relay_is_recognized(old_source, options, tmp_path):
-    url = f"sqlite:///{tmp_path}/shop.db"
-    environment = {"PATH": os.environ["PATH"], "PYTHONPATH": str(old_source), "POSTROOM_STORE": url}
-    settings = Settings(store=url, routes=TO_EXCHANGE)
-    async with Postroom(settings, broker=MemoryBroker(), observers=()) as app:
-        await app.store.migrate()
-        process = await asyncio.create_subprocess_exec(
-            sys.executable, "-m", "postroom", "relay", *options, env=environment, cwd=tmp_path
-        )
-        try:
-            assert await until(lambda: severities(app)) == ["problem"]
-        finally:
-            process.kill()
-            await process.wait()

@@ -22,7 +22,6 @@ import postroom
 from postroom import (
     Consumer,
     Context,
-    Desk,
     Message,
     ParkGaps,
     Postroom,
@@ -144,11 +143,11 @@ async def running(consumer):
 
 async def consume_until(consumer, *left):
     """Work off the consumer's stored messages until only these are left."""
-    desk, query = Desk(consumer.store), Query(route=f"inbox:{consumer.name}")
+    query = Query(route=f"inbox:{consumer.name}")
     async with running(consumer) as task, asyncio.timeout(HANG):
         while not task.done() and any(
             entry.state != State.SENT and entry.message.headers.get("name") not in left
-            for entry in await desk.find(query)
+            for entry in await find(consumer.store, query)
         ):
             await asyncio.sleep(0.02)
 
@@ -180,8 +179,17 @@ def keep(store, begin, consumer_name, message):
         run(connection, store.keep([Kept(consumer_name, message)]))
 
 
+async def find(store, query):
+    return await store.find(query, limit=100)
+
+
+async def change(method, query):
+    """Call a store's `replay`, `release` or `discard`, and return the number of changed rows."""
+    return await method(query, limit=1000, actor="Zoë", dry_run=False)
+
+
 async def entries(store):
-    return await Desk(store).find(Query())
+    return await find(store, Query())
 
 
 async def portable_entries(store):
@@ -244,9 +252,9 @@ async def fill_store(store, begin, clock):
         await store.settle(lanes, [Settled(by_name[n], o) for n, o in OUTCOMES.items()], keep=True)
         await store.hold(lanes, [by_name["held-by-waiting"], by_name["held-by-parked"]])
     await store.leave("stopped")
-    await Desk(store, actor="Zoë").discard(Query(ids=[message("discarded").id]))
+    await change(store.discard, Query(ids=[message("discarded").id]))
     sent = Query(ids=[message("replayed").id], route="default", states=[State.SENT])
-    assert await Desk(store, actor="Zoë").replay(sent) == 1
+    assert await change(store.replay, sent) == 1
     failed = partial(Failure, message_id=message("dead").id, at=clock.now())
     await store.record_failures(
         [
@@ -260,16 +268,13 @@ async def fill_store(store, begin, clock):
 
 
 async def read_store(store):
-    desk = Desk(store)
-    stats = plain(await desk.stats())
+    stats = plain(await store.stats())
     del stats["schema_version"]
-    optional = {}
-    if hasattr(store, "failures"):
-        optional["failures"] = plain(await store.failures(message("dead").id))
-    return optional | {
-        "entries": plain(await desk.find(Query())),
-        "audit": plain(await desk.audit()),
-        "inboxes": plain(await desk.inboxes(window=HOUR)),
+    return {
+        "failures": plain(await store.failures(message("dead").id)),
+        "entries": plain(await entries(store)),
+        "audit": plain(await store.audit(limit=100)),
+        "inboxes": plain(await store.inboxes(window=HOUR)),
         "stats": stats,
     }
 

@@ -3,7 +3,7 @@
     python -m tests.compat.django_queue DATABASE    # prints the calls and the new stored messages
 
 Django's settings are global, so this is a process.
-It also reports the problems that `django_app.py` finds, which saves starting another.
+It also reports the names from `django_app.py`, which saves starting another process.
 """
 
 import asyncio
@@ -61,7 +61,7 @@ def _main(database):
 
     stored = asyncio.run(_stored_messages(database))
     return {
-        "problems": list(django_app.problems()),
+        "names": django_app.stored_names(),
         "calls": django_jobs.calls,
         "refunds": django_jobs.refunds,
         "stored": [row for row in stored if row["route"] != "inbox:tasks"],

@@ -1,12 +1,10 @@
 """One instance of an application: it migrates, then writes, relays and consumes until stdin ends.
 
-    python instance.py NAME STORE BROKER [future | unmigrated] [topology] [tasks [debounce]]
+    python instance.py NAME STORE BROKER [future | unmigrated]
 
-It uses only the API of release 0.1.0, unless `future` adds the migrations of a later release.
+With `future`, it adds the migrations of a later release.
 With `unmigrated`, it runs on the schema that it finds.
-With `topology`, it first creates the broker's topology.
-With `tasks`, it also defers and runs those of `task_traffic.py`, which need release 0.4.0.
-With `debounce`, these include a debounced task, which needs release 0.5.0.
+It also defers and runs the tasks of `task_traffic.py`. The last release runs this file too.
 """
 
 import asyncio
@@ -23,7 +21,11 @@ import pymysql
 from postroom import Consumer, Message, Postroom, RelayOptions, Settings
 from postroom.connections import sqlite3_transactions
 from tests.compat import task_traffic
+from tests.compat.future import add_future_migrations
 from tests.support.mysql import connect_arguments
+
+INTERVAL = 0.12
+"""Seconds between orders; a slow host must keep up with them."""
 
 
 class ServerTransactions:
@@ -85,18 +87,10 @@ async def main(name, store, broker, *variants):
     relay = RelayOptions(renewal=timedelta(seconds=0.3))
     postroom = Postroom(Settings(store=store, broker=broker, relay=relay))
     if "future" in variants:
-        from tests.compat.future import add_future_migrations  # noqa: PLC0415
-
         add_future_migrations(postroom.store)
-    consumers = [shipping(name, begin, postroom.store)]
-    tasks = None
-    if "tasks" in variants:
-        task_traffic.hide_planned_failures()
-        tasks = task_traffic.Tasks(name, postroom, begin, execute, debounce="debounce" in variants)
-        consumers.append(tasks.consumer)
-
-    # An order with tasks is three times the work, and a slow host must keep up with it.
-    interval = 0.12 if tasks else 0.04
+    task_traffic.hide_planned_failures()
+    tasks = task_traffic.Tasks(name, postroom, begin, execute)
+    consumers = [shipping(name, begin, postroom.store), tasks.consumer]
 
     def place(number):
         key = f"{name}-{number % 16}"
@@ -104,14 +98,11 @@ async def main(name, store, broker, *variants):
             execute(connection, f"insert into placed values ('{key}', {number})")  # noqa: S608
             message = Message(type="placed", key=key, payload=str(number).encode())
             postroom.sync_outbox.put(connection, message)
-            if tasks:
-                tasks.defer(connection, key, number)
+            tasks.defer(connection, key, number)
 
     async with postroom:
         if "unmigrated" not in variants:
             await postroom.store.migrate()
-        if "topology" in variants:
-            await postroom.broker.apply_topology({"shipping": ["placed"]})
         async with AsyncExitStack() as running:
             for consumer in consumers:
                 await running.enter_async_context(postroom.running_consumer(consumer))
@@ -119,7 +110,7 @@ async def main(name, store, broker, *variants):
             stop = asyncio.ensure_future(asyncio.to_thread(sys.stdin.read))
             for number in itertools.count():
                 await asyncio.to_thread(place, number)
-                if (await asyncio.wait([stop], timeout=interval))[0]:
+                if (await asyncio.wait([stop], timeout=INTERVAL))[0]:
                     break
 
 

@@ -22,8 +22,7 @@ These formats are frozen beside the schemas, each since the release that first w
   own; messages for a route's exchange, queue or stream; the digests of Kafka, RabbitMQ, Redis and
   SQS; the topology of sources; payloads, keys and derived ids of codecs; the ids, keys and versions
   that rules give; placeholder ids, with the header `postroom-unidentified`; cancellations that last
-  until a replay; a heartbeat's cancellations, rate, bottleneck and standby; the release in
-  generated names of relays.
+  until a replay; a heartbeat's cancellations, rate, bottleneck and standby.
 - 0.7.0: the audit records `gap` and `clear-gap`, the names of their logs, a group's checkpoint on
   NATS and its note on Redis; a heartbeat's skip counts, effects and counts of rules.
 
@@ -50,32 +49,24 @@ from postroom.brokers.sqlite import EmbeddedBroker
 from postroom.stores.mssql import MssqlStore
 from postroom.testing.clock import ManualClock
 from tests.compat import (
-    api,
     archive,
     broker_fields,
     broker_gaps,
     cancellations,
     celery_tasks,
     claims,
-    configuration,
     data,
     databases,
     debounces,
     derived_ids,
-    django_app,
     django_queue,
     durable_cancellations,
     erasure,
-    flask_app,
     gaps,
-    http_routes,
     identities,
-    metrics,
-    outputs,
     partitions,
     payload_codecs,
     positions,
-    relay_names,
     reserved_rows,
     running,
     sensitive,
@@ -90,7 +81,6 @@ from tests.compat import (
     wire_fields,
 )
 from tests.compat.databases import SQLITE, dump_sqlite, flavor_of
-from tests.compat.programs import record as record_programs
 from tests.compat.recordings import RELEASES
 from tests.support.servers import Server, mysql_servers
 
@@ -111,24 +101,8 @@ def database_servers():
     return servers
 
 
-def interface(tree):
-    def run_each(sources):
-        return {name: source(Path(mkdtemp(dir=tree))) for name, source in sources.items()}
-
-    django_app.set_up()
-    return {
-        "api.json": api.record(tree),
-        "cli.json": configuration.commands(),
-        "settings.toml": configuration.settings_file(tree),
-        "urls.json": configuration.url_options(),
-        "outputs.json": run_each(outputs.SOURCES),
-        "http.json": run_each(http_routes.SOURCES),
-        "metrics.json": metrics.definitions(),
-        "django.json": django_app.describe(),
-        "flask.json": flask_app.describe(Path(mkdtemp(dir=tree))),
-        "encoding.json": data.encoding(),
-        "migrations.json": data.migration_checksums(),
-    }
+def encodings(_tree):
+    return {"encoding.json": data.encoding(), "migrations.json": data.migration_checksums()}
 
 
 async def stores(_tree):
@@ -181,8 +155,7 @@ async def attempts(_tree):
 async def formats(_tree):
     files = await _fill_each("fields", broker_fields.fill, database_servers())
     files |= await _fill_each("identities", identities.fill, [SQLITE])
-    files["codecs.json"] = await payload_codecs.record()
-    return files | {"relay-names.json": await relay_names.record()}
+    return files | {"codecs.json": await payload_codecs.record()}
 
 
 async def puts(_tree):
@@ -214,6 +187,7 @@ async def queued(tree):
         "celery.json": await celery_tasks.fill(tree / "celery.db"),
         "webhooks.json": await webhooks.fill(tree / "webhooks.db"),
         "django-tasks.json": django_report["stored"],
+        "django.json": django_report["names"],
         "django-calls.json": django_report["deferred"],
     }
     for name in ("celery", "webhooks", "django-tasks"):
@@ -264,7 +238,7 @@ async def losses(_tree):
 PARTS = {
     part.__name__: part
     for part in (
-        interface,
+        encodings,
         stores,
         reserved,
         tasks,
@@ -321,11 +295,10 @@ def record_parts(args):
 
 
 def main():
-    all_parts = [*PARTS, "programs"]
     parser = argparse.ArgumentParser(description=__doc__.partition("\n")[0])
     parser.add_argument("commit")
     parser.add_argument("name")
-    parser.add_argument("parts", nargs="*", default=all_parts, help=f"of {', '.join(all_parts)}")
+    parser.add_argument("parts", nargs="*", default=[*PARTS], help=f"of {', '.join(PARTS)}")
     parser.add_argument("--tree", type=Path, help=argparse.SUPPRESS)
     args = parser.parse_args()
     if args.tree is not None:
@@ -333,14 +306,9 @@ def main():
         return
     with TemporaryDirectory() as tree:
         output_of("tar", "-xC", tree, input=output_of("git", "archive", args.commit))
-        if parts := [part for part in args.parts if part != "programs"]:
-            again = [sys.executable, "-m", __spec__.name, args.commit, args.name, *parts]
-            variables = os.environ | {"PYTHONPATH": f"{tree}/src"}
-            subprocess.run([*again, "--tree", tree], env=variables, check=True)
-        # From here, because an older release lacks names that this module imports.
-        if "programs" in args.parts:
-            folder = RELEASES / args.name
-            write(folder, {"programs.json": record_programs(folder, Path(tree))}, tree)
+        again = [sys.executable, "-m", __spec__.name, args.commit, args.name, *args.parts]
+        variables = os.environ | {"PYTHONPATH": f"{tree}/src"}
+        subprocess.run([*again, "--tree", tree], env=variables, check=True)
 
 
 if __name__ == "__main__":

@@ -27,6 +27,9 @@ def releases_with(name):
     return folders
 
 
+LAST_RELEASE = releases_with("COMMIT")[-1]
+
+
 def each_release(name):
     """Run a test once for each release that recorded this file; `release` is its folder."""
     return pytest.mark.parametrize("release", releases_with(name), ids=lambda folder: folder.name)

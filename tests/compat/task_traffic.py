@@ -1,7 +1,4 @@
-"""The tasks of `instance.py`. Each writes a row to the table `task_effect`, in its transaction.
-
-They use only the API of release 0.4.0, except that `debounce` needs 0.5.0.
-"""
+"""The tasks of `instance.py`. Each writes a row to the table `task_effect`, in its transaction."""
 
 import logging
 from datetime import datetime
@@ -17,7 +14,7 @@ _UNTYPED = (UUID(int=1), b"\xff")
 
 
 class Tasks:
-    def __init__(self, name, postroom, begin, execute, *, ticks=True, debounce=False):
+    def __init__(self, name, postroom, begin, execute, *, ticks=True):
         # With `pause`, no call would run if two releases disagreed on the server's identity.
         on_failover = "continue" if postroom.store.name == "sqlite" else "pause"
         self.consumer = postroom.consumer(
@@ -60,7 +57,7 @@ class Tasks:
         self._pack = pack
         self._charge = charge
         self._greet = greet
-        self._count_orders = count_orders if debounce else None
+        self._count_orders = count_orders
 
     def defer(self, connection, customer, number):
         self._pack.defer(connection, customer, number)
@@ -69,9 +66,8 @@ class Tasks:
         # Each instance counts from 0, so it repeats the values of those that started before it.
         # With the delay, some calls are still waiting when their instance stops.
         self._greet.using(unique=number, delay="1s").defer(connection, customer, number)
-        if self._count_orders:
-            debounced = self._count_orders.using(unique="all", unique_for="until_start", delay="1s")
-            debounced.defer(connection, _UNTYPED)
+        debounced = self._count_orders.using(unique="all", unique_for="until_start", delay="1s")
+        debounced.defer(connection, _UNTYPED)
 
 
 def hide_planned_failures():

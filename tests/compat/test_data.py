@@ -1,21 +1,18 @@
 """Data that a release stored opens whole, and its unfinished work can be finished."""
 
 import asyncio
-from contextlib import closing
 from datetime import timedelta
 from functools import partial
-from types import SimpleNamespace
 
 import pytest
 
-from postroom import Desk, Message, ParkGaps, Query, Relay, State, SyncOutbox
+from postroom import Message, ParkGaps, Query, Relay, State, SyncOutbox
 from postroom.brokers.memory import MemoryBroker
 from postroom.brokers.sqlite import EmbeddedBroker
 from postroom.codecs import decode
-from postroom.connections import run, sqlite3_transactions
+from postroom.connections import run
 from postroom.consumer import Result
 from postroom.stores.mssql import MssqlStore
-from postroom.stores.sqlite import SqliteStore
 from postroom.testing.clock import ManualClock
 from postroom.testing.delivering import deliver
 from tests.compat import data, databases
@@ -81,21 +78,6 @@ def test_the_sql_server_schema_starts_with_the_released_one(release):
     assert statements(MssqlStore(data.MSSQL_URL).schema())[: len(released)] == released
 
 
-@each_release_with_older_in_soak("api.json", except_oldest=True)  # it has the fewest members
-async def test_drivers_that_have_only_the_released_members(release, tmp_path):
-    def restricted(driver, contract):
-        names = filter(str.isidentifier, load(release / "api.json")[contract])
-        return SimpleNamespace(**{name: getattr(driver, name) for name in names})
-
-    path, clock = restore_sqlite(release / "sqlite.sql", tmp_path), ManualClock(START)
-    store = restricted(SqliteStore(path, clock=clock), "postroom.store:Store")
-    broker = restricted(MemoryBroker(clock=clock), "postroom.broker:Broker")
-    recorded = load(release / "sqlite.json")
-    recorded.pop("failures", None)  # `FailureLog` is optional
-    with closing(sqlite3_transactions(path)) as begin:
-        await check_store(recorded, store, broker, begin, clock)
-
-
 async def check_store(recorded, store, broker, begin, clock):
     assert {entry["state"] for entry in recorded["entries"]} >= {
         *("scheduled", "ready", "waiting", "held", "sent", "dead")
@@ -108,7 +90,7 @@ async def check_store(recorded, store, broker, begin, clock):
         await finish_outbox(recorded, store, broker, begin, clock)
         await finish_inbox(recorded, store, begin)
         await finish_versions(store, begin)
-        audit = plain(await Desk(store).audit())
+        audit = plain(await store.audit(limit=100))
         assert [one["action"] for one in audit[:4]] == ["replay", "release"] * 2
         assert_compatible(differences(recorded["audit"], audit[4:]))
 
@@ -143,14 +125,14 @@ async def receive(broker, count, topic=TOPIC):
 
 
 async def finish_outbox(recorded, store, broker, begin, clock):
-    desk, relay = Desk(store), Relay(store, broker, clock=clock)
+    relay = Relay(store, broker, clock=clock)
 
     async def relay_until(*unsent):
         # Several rounds: the lease of the killed relay has to expire first.
         for _ in range(20):
             clock.advance(30)
             await relay.step()
-            entries = await desk.find(Query(route="default"))
+            entries = await data.find(store, Query(route="default"))
             left = {name_of(one.message) for one in entries if one.state != State.SENT}
             if left == set(unsent):
                 break
@@ -160,14 +142,14 @@ async def finish_outbox(recorded, store, broker, begin, clock):
     new = message("new", key=data.ROWS["ready-1"])
     with begin() as connection:
         SyncOutbox(store).put(connection, new)
-    entries = await desk.find(Query(route="default", key=new.key))
+    entries = await data.find(store, Query(route="default", key=new.key))
     assert len({one.lane for one in entries}) == 1, "a key maps to another lane now"
     await relay_until("dead", "parked", "held-by-parked", "waiting", "held-by-waiting", "scheduled")
     clock.advance(HOUR)
     await relay_until("dead", "parked", "held-by-parked")
-    assert await desk.release(Query(route="default")) == 1
+    assert await data.change(store.release, Query(route="default")) == 1
     await relay_until("dead", "parked")
-    assert await desk.replay(Query(route="default")) == 2
+    assert await data.change(store.replay, Query(route="default")) == 2
     await relay_until()
     await relay.leave()
     expected = [*unfinished(recorded, "default"), new]
@@ -177,16 +159,16 @@ async def finish_outbox(recorded, store, broker, begin, clock):
 
 
 async def finish_inbox(recorded, store, begin):
-    handled, desk, stored = [], Desk(store), Query(route="inbox:billing")
+    handled, stored = [], Query(route="inbox:billing")
     billing = partial(data.consumer, "billing", store, begin, handled)
     duplicates = [message("handled", id="fremd-ü"), message("sent"), message("discarded")]
     assert await deliver(billing(), *duplicates) == [Result.DUPLICATE] * 3
     with begin() as connection:
         started = run(connection, store.start("billing", "crashing", 1, most=1))
     assert not started, "the count of handler starts was lost"
-    assert await desk.release(stored) == 1
+    assert await data.change(store.release, stored) == 1
     await consume_until(billing(broker=None), "dead", "parked")
-    assert await desk.replay(stored) == 2
+    assert await data.change(store.replay, stored) == 2
     await consume_until(billing(broker=None))
     assert_whole_and_in_order(unfinished(recorded, "inbox:billing"), handled)
 

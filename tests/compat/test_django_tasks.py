@@ -1,4 +1,4 @@
-"""The Django app keeps its interface, runs a release's tasks, and stores new ones as before."""
+"""The Django app keeps its migrations, runs a release's tasks, and stores new ones as before."""
 
 import json
 from datetime import datetime
@@ -9,6 +9,7 @@ from tests.compat.recordings import (
     differences,
     each_release_with_older_in_soak,
     load,
+    missing,
     releases_with,
     restore_sqlite,
 )
@@ -21,14 +22,15 @@ def stable(stored):
 
 
 @each_release_with_older_in_soak("django-tasks.sql")
-def test_the_app_is_compatible_and_its_tasks_run_and_are_stored_as_released(release, tmp_path):
+def test_its_migrations_stay_and_its_tasks_run_and_are_stored_as_released(release, tmp_path):
     """One test, because it starts a process."""
     released = load(release / "django-tasks.json")
     ids = {json.loads(stored["payload"])["args"][0]: stored["id"] for stored in released}
 
     report = django_queue.run_and_enqueue(restore_sqlite(release / "django-tasks.sql", tmp_path))
 
-    assert_compatible(report["problems"])
+    for recording in releases_with("django.json"):
+        assert_compatible(missing(load(recording / "django.json"), report["names"]))
     assert sorted(report["calls"], key=lambda call: call["order"]) == [
         {"id": ids[1], "queue": "default", "order": 1, "city": "Köln"},
         {"id": ids[2], "queue": "mail", "order": 2, "city": "Zürich"},

@@ -1,8 +1,7 @@
-"""A rolling upgrade with a schema change, while messages and tasks flow through both releases."""
+"""A rolling upgrade from the last release, with a schema change, while messages and tasks flow."""
 
 import asyncio
 from contextlib import ExitStack, closing
-from itertools import cycle, islice
 
 import psycopg
 import pytest
@@ -10,11 +9,11 @@ import pytest
 from postroom import Postroom, Settings
 from tests.compat import data, partitions
 from tests.compat.instance import execute, shipping
-from tests.compat.recordings import load, releases_with
+from tests.compat.recordings import LAST_RELEASE, load
 from tests.compat.task_traffic import FAILING_EVERY, Tasks
 from tests.support import mysql
 from tests.support.postgresql import database
-from tests.support.rolling_upgrade import ROOT, WITH_TASKS, Deployment, old_source
+from tests.support.rolling_upgrade import ROOT, Deployment, old_source
 from tests.support.servers import (
     mysql_servers,
     nats_servers,
@@ -30,17 +29,6 @@ __all__ = ["old_source"]
 pytestmark = pytest.mark.soak
 
 BUILDING = "select from pg_index where not indisvalid"
-OLDEST, *_, NEWEST = releases_with("api.json")
-
-
-def each_release_and_server(releases, servers):
-    """Give each release a case, and each server, but not each pair."""
-    pairs = zip(cycle(reversed(releases)), cycle(servers))
-    cases = [
-        pytest.param(release, *server.values, id=f"{server.id}-{release.name}", marks=server.marks)
-        for release, server in islice(pairs, max(len(releases), len(servers)))
-    ]
-    return pytest.mark.parametrize(("release", "server"), cases)
 
 
 async def roll_out(deployment, postroom, old_source):
@@ -71,9 +59,8 @@ async def roll_out(deployment, postroom, old_source):
     async with postroom.running_relay(), postroom.running_consumer(consumer):
         await until(lambda: len(deployment.rows(effects)) >= len(placed))
     assert deployment.rows(effects) == placed
-    if deployment.has_tasks:
-        await finish_tasks(deployment, postroom)
-        check_tasks(deployment, placed)
+    await finish_tasks(deployment, postroom)
+    check_tasks(deployment, placed)
 
 
 async def finish_tasks(deployment, postroom):
@@ -98,10 +85,9 @@ def check_tasks(deployment, placed):
     assert len(values) < len(placed)
     assert [number for _, number in effects("unique", "number")] == values
 
-    if deployment.has_debounce:
-        counts = [count for _, count in effects("debounce", "n")]
-        assert len(counts) < len(placed)
-        assert counts[-1] == len(placed), "no debounced run started after the last order"
+    counts = [count for _, count in effects("debounce", "n")]
+    assert len(counts) < len(placed)
+    assert counts[-1] == len(placed), "no debounced run started after the last order"
 
     ((created_at, last_tick),) = deployment.rows(
         "select created_at, last_tick from postroom_schedule"
@@ -110,9 +96,9 @@ def check_tasks(deployment, placed):
     assert [second for _, second in effects("tick", "n")] == list(seconds)
 
 
-async def migrate_and_roll_out(deployment, old_source, *variants):
+async def migrate_and_roll_out(deployment, old_source):
     with closing(deployment):
-        await deployment.start("old", old_source, *variants)
+        await deployment.start("old", old_source)
 
         async with deployment.newer() as (postroom, names):
             assert (await postroom.store.migrate())[-3:] == names
@@ -121,36 +107,33 @@ async def migrate_and_roll_out(deployment, old_source, *variants):
             await roll_out(deployment, postroom, old_source)
 
 
-@pytest.mark.parametrize("release", [OLDEST, NEWEST], ids=lambda folder: folder.name)
-async def test_on_sqlite(release, old_source, tmp_path):
-    """The releases between them run on SQLite in the test of partitions."""
-    deployment = Deployment(f"sqlite:///{tmp_path}/shop.db", tmp_path, release=release)
+async def test_on_sqlite(old_source, tmp_path):
+    deployment = Deployment(f"sqlite:///{tmp_path}/shop.db", tmp_path)
     await migrate_and_roll_out(deployment, old_source)
 
 
-@each_release_and_server(releases_with("mysql.sql"), needed(mysql_servers(), "MySQL"))
-async def test_on_mysql(server, release, old_source, tmp_path):
+@pytest.mark.parametrize("server", needed(mysql_servers(), "MySQL"))
+async def test_on_mysql(server, old_source, tmp_path):
     with mysql.database(server.url) as url:
-        await migrate_and_roll_out(Deployment(url, tmp_path, release=release), old_source)
+        await migrate_and_roll_out(Deployment(url, tmp_path), old_source)
 
 
 @pytest.mark.xdist_group("upgrade-partitions")  # only one NATS stream can have the subject
-@each_release_and_server(
-    releases_with("partitions.json"),
+@pytest.mark.parametrize(
+    "server",
     [
         *needed(rabbitmq_servers(), "RabbitMQ"),
         *needed(nats_servers(), "NATS"),
         *needed(redis_servers()[:1], "Redis"),
     ],
 )
-async def test_both_releases_share_the_partitions_of_a_group(server, release, old_source, tmp_path):
+async def test_both_releases_share_the_partitions_of_a_group(server, old_source, tmp_path):
     with ExitStack() as stack:
         site = partitions.SITES[server.name.partition("-")[0]](server.url, stack)
         store = f"sqlite:///{tmp_path}/shop.db"
-        deployment = Deployment(store, tmp_path, site.declaring_url(), release=release)
+        deployment = Deployment(store, tmp_path, site.declaring_url())
         try:
-            # An older release can fail if its relay and its consumer create the topology at once.
-            await migrate_and_roll_out(deployment, old_source, "topology")
+            await migrate_and_roll_out(deployment, old_source)
         finally:
             await site.remove()
 
@@ -163,7 +146,7 @@ async def migrate_to_this_release(deployment):
             dump.execute("set transaction isolation level repeatable read")
             dump.execute("select 1")
             migrating = asyncio.ensure_future(postroom.store.migrate())
-            # A recent release has the index already.
+            # The new migrations may build no index.
             await until(lambda: migrating.done() or deployment.rows(BUILDING))
             await deployment.flows("old")
         assert await migrating
@@ -171,15 +154,13 @@ async def migrate_to_this_release(deployment):
     await deployment.stop("unmigrated")
 
 
-@each_release_and_server(
-    [OLDEST, *WITH_TASKS], needed(postgresql_servers(), "PostgreSQL", all_versions=True)
-)
-async def test_on_postgresql(server, release, old_source, tmp_path):
+@pytest.mark.parametrize("server", needed(postgresql_servers(), "PostgreSQL", all_versions=True))
+async def test_on_postgresql(server, old_source, tmp_path):
     with ExitStack() as stack:
         url = stack.enter_context(database(server.url))
-        deployment = stack.enter_context(closing(Deployment(url, tmp_path, release=release)))
+        deployment = stack.enter_context(closing(Deployment(url, tmp_path)))
         await deployment.start("old", old_source)
-        added = data.migration_checksums().keys() - load(release / "migrations.json").keys()
+        added = data.migration_checksums().keys() - load(LAST_RELEASE / "migrations.json").keys()
         if any(name.startswith("postgresql/") for name in added):
             await migrate_to_this_release(deployment)
         # A report that has read the outbox delays ALTER TABLE; any snapshot delays an index build.

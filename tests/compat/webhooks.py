@@ -56,19 +56,6 @@ def signed_request(scheme, event_id, city="Köln"):
     return {"headers": headers, "body": body}
 
 
-def trial_requests():
-    """Return the method, headers and body of a request for each reply of a receiver."""
-    signed = signed_request("standard", "new")
-    return {
-        "POST": ("POST", signed["headers"], signed["body"]),
-        "POST a duplicate": ("POST", signed["headers"], signed["body"]),
-        "POST without a signature": ("POST", {}, signed["body"]),
-        "POST a changed body": ("POST", signed["headers"], "{}"),
-        "POST too much": ("POST", signed["headers"], " " * 1001),
-        "PUT": ("PUT", signed["headers"], signed["body"]),
-    }
-
-
 def receiver(app, begin, scheme, handled, **options):
     """Return a receiver that appends the id of each event that it handles to `handled`."""
     made = WebhookReceiver(app, scheme, VERIFIERS[scheme], begin=begin, **options)

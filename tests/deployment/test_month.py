@@ -26,6 +26,7 @@ import pytest
 
 from postroom.lab.servers import kafka, rabbitmq
 from postroom.lab.servers.postgresql import free_port
+from tests.compat.recordings import LAST_RELEASE
 from tests.deployment import compose
 from tests.deployment.deployment import Deployment
 from tests.deployment.ledger import NET_CENTS, Customers, PaymentService
@@ -49,7 +50,6 @@ from tests.support.servers import missing
 
 pytestmark = [pytest.mark.soak, pytest.mark.month, pytest.mark.timeout(1500)]
 
-LAST_RELEASE = "0.7.0"
 CALM = 10
 PAYMENTS_OUTAGE = 180
 CONSEQUENCES = ("ConsumerPaused", "LatencyFastBurn", "LatencySlowBurn", *RESTART_ALERTS)
@@ -158,7 +158,7 @@ def deployment(request, tmp_path):
             deployment.overrides["BROKER_URL"] = broker.url
         else:
             declare_existing_queue(broker)
-        use_source(deployment, tmp_path, unpack_source(LAST_RELEASE, tmp_path))
+        use_source(deployment, tmp_path, unpack_source(LAST_RELEASE.name, tmp_path))
         yield deployment
 
 
@@ -189,7 +189,7 @@ def test_an_ordinary_month(month, deployment, tmp_path):
     month.begin()
     month.calm(CALM)
     use_source(deployment, tmp_path, compose.ROOT / "src")
-    month.deploy(f"upgrade from {LAST_RELEASE}")
+    month.deploy(f"upgrade from {LAST_RELEASE.name}")
     month.calm(CALM)
     poison_message(month)
     month.calm(CALM)

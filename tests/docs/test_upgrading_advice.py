@@ -14,7 +14,7 @@ from postroom.codecs import decode
 from postroom.errors import Undecodable
 from postroom.sessions.uncommitted import UsedSessions
 from postroom.testing.harness import Harness
-from tests.compat.shell import drain
+from tests.support.draining import drain
 
 
 @dataclass

@@ -1,22 +1,18 @@
 """A store with none of the optional protocols gets their fallbacks and refusals."""
 
-import json
-from types import SimpleNamespace
-
 import pytest
 
 from postroom import Postroom
 from postroom.desk import Desk
 from postroom.errors import InvalidOperation, StoreError
 from postroom.operations import Operations
-from tests.support.timelines import API
+from tests.support.timelines import minimal_store
 
 
 @pytest.fixture
 def minimal(system):
     app = system.postroom
-    names = filter(str.isidentifier, json.loads(API.read_text())["postroom.store:Store"])
-    store = SimpleNamespace(**{name: getattr(app.store, name) for name in names})
+    store = minimal_store(app.store)
     return Postroom(app.settings, store=store, brokers=app.brokers)
 
 

@@ -1,8 +1,6 @@
 """`Operations.find` and `Operations.timeline`, also on stores without the optional protocols."""
 
-import json
 from datetime import UTC, datetime, timedelta
-from types import SimpleNamespace
 
 import pytest
 
@@ -21,7 +19,7 @@ from tests.compat.instance import transactions
 from tests.operations.system import ACTOR, DAY
 from tests.support.postgresql import database
 from tests.support.servers import needed, postgresql_servers
-from tests.support.timelines import API, consumer_in, kinds, own_consumer, states, write
+from tests.support.timelines import consumer_in, kinds, minimal_store, own_consumer, states, write
 from tests.support.waiting import until
 
 SOON = timedelta(milliseconds=1)
@@ -40,8 +38,7 @@ def ids(found):
 def operations(request, system):
     if request.param == "built in":
         return system.operations
-    names = filter(str.isidentifier, json.loads(API.read_text())["postroom.store:Store"])
-    store = SimpleNamespace(**{name: getattr(system.postroom.store, name) for name in names})
+    store = minimal_store(system.postroom.store)
     brokers = system.postroom.brokers
     return Operations(Postroom(system.postroom.settings, store=store, brokers=brokers))
 

@@ -1,4 +1,4 @@
-"""Run processes of an earlier release beside those of this code."""
+"""Run processes of the last release beside those of this code."""
 
 import asyncio
 import os
@@ -13,26 +13,22 @@ import pytest
 from postroom import Postroom, Settings
 from tests.compat.future import add_future_migrations
 from tests.compat.instance import execute, transactions
-from tests.compat.recordings import releases_with
+from tests.compat.recordings import LAST_RELEASE
 from tests.support.releases import unpack_source
 from tests.support.waiting import until
 
 ROOT = Path(__file__).parents[2]
 INSTANCE = [sys.executable, "-m", "tests.compat.instance"]
-WITH_TASKS = releases_with("sqlite-calls.sql")
 
 
 @pytest.fixture
-def old_source(release, tmp_path):
-    """The code of a release, from git."""
-    return unpack_source(release.name, tmp_path)
+def old_source(tmp_path):
+    """The code of the last release, from git."""
+    return unpack_source(LAST_RELEASE.name, tmp_path)
 
 
 class Deployment:
-    def __init__(self, store, folder, broker=None, *, release=None):
-        """The instances also use tasks if the `release` that is upgraded has them."""
-        self.has_tasks = release in WITH_TASKS
-        self.has_debounce = release in releases_with("sqlite-debounces.sql")
+    def __init__(self, store, folder, broker=None):
         self.store, self.broker = store, broker or f"sqlite:///{folder}/broker.db"
         self.folder, self.begin, self.running = folder, transactions(store), {}
         serial = "integer" if store.startswith("sqlite") else "serial"
@@ -53,10 +49,6 @@ class Deployment:
             return execute(connection, sql)
 
     async def start(self, name, source, *variants):
-        if self.has_tasks:
-            variants = (*variants, "tasks")
-        if self.has_debounce:
-            variants = (*variants, "debounce")
         with (self.folder / f"{name}.log").open("w") as log:
             self.running[name] = subprocess.Popen(  # noqa: ASYNC220
                 [*INSTANCE, name, self.store, self.broker, *variants],
@@ -76,14 +68,11 @@ class Deployment:
         last = f"select coalesce(max(number), 0) from {{}} where customer like '{name}-%'"  # noqa: S608
         ((placed,),) = self.rows(last.format("placed"))
         await until(lambda: self.rows(last.format("effect"))[0][0] > placed + 3)
-        if self.has_tasks:
-            calls = last.format("task_effect") + " and kind = 'call'"
-            await until(lambda: self.rows(calls)[0][0] > placed + 3)
+        calls = last.format("task_effect") + " and kind = 'call'"
+        await until(lambda: self.rows(calls)[0][0] > placed + 3)
 
     async def ticks(self, name):
         """Return once this instance, which must be the only one, has put and run a tick."""
-        if not self.has_tasks:
-            return
         ((due_before,),) = self.rows("select covered_until from postroom_schedule")
         later = f"number > {due_before // 1_000_000} and handler = '{name}'"
         ticks = f"select n from task_effect where kind = 'tick' and {later}"  # noqa: S608
@@ -91,8 +80,6 @@ class Deployment:
 
     async def exchanges_tasks(self, *names):
         """Return once each of two instances has run calls and hooks of the other's orders."""
-        if not self.has_tasks:
-            return
         wanted = {(kind, *pair) for kind in ("call", "hook") for pair in permutations(names)}
 
         def exchanged():

@@ -1,12 +1,17 @@
 """Consumers with a database of their own, and the timelines of their messages."""
 
-from pathlib import Path
+from types import SimpleNamespace
 
 from postroom import Consumer
 from postroom.connections import run, sqlite3_transactions
+from postroom.store import Store
 from postroom.stores.sqlite import SqliteStore
 
-API = Path(__file__).parents[1] / "compat/releases/0.1.0/api.json"
+
+def minimal_store(store):
+    """Return a store that has only the required members."""
+    names = [name for name in dir(Store) if not name.startswith("_")]
+    return SimpleNamespace(**{name: getattr(store, name) for name in names})
 
 
 def kinds(timeline):

@@ -95,12 +95,7 @@ async def test_only_the_messages_that_kill_their_process_become_dead(site, batch
     assert len(site.rows("select 1 from postroom_outbox where state = 'dead'")) == 3
 
 
-@pytest.mark.parametrize(
-    "release",
-    [ROOT / "tests/compat/releases" / version for version in ("0.2.0", "0.4.0")],
-    ids=lambda path: path.name,
-)
-async def test_a_storm_of_stored_messages_beside_an_older_release(site, old_source):
+async def test_a_storm_of_stored_messages_beside_the_last_release(site, old_source):
     kinds = {"old": (old_source, 1), "single": (ROOT / "src", 1), "batch": (ROOT / "src", 20)}
 
     await storm(site, kinds)
@@ -110,9 +105,8 @@ async def test_a_storm_of_stored_messages_beside_an_older_release(site, old_sour
 
 
 @pytest.mark.parametrize("site", needed(postgresql_servers()[:1], "PostgreSQL"), indirect=True)
-@pytest.mark.parametrize("release", [ROOT / "tests/compat/releases/0.3.0"], ids=["0.3.0"])
 @pytest.mark.parametrize("route", ["direct", "pgbouncer"])
-async def test_a_storm_on_an_asyncpg_pool_beside_an_older_release(site, old_source, route):
+async def test_a_storm_on_an_asyncpg_pool_beside_the_last_release(site, old_source, route):
     kinds = {"old": (old_source, 1), "first": (ROOT / "src", 1), "second": (ROOT / "src", 1)}
 
     with pooled(site.store) if route == "pgbouncer" else nullcontext(site.store) as pool_url:

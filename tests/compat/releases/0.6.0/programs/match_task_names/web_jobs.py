@@ -1,2 +1,0 @@
-def cleanup(case: str):
-    print(f"{case}: ran in web_jobs")

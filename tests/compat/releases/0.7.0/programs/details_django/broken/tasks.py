@@ -1,1 +1,0 @@
-raise ImportError("a library is missing")
