@@ -101,7 +101,6 @@ nav:
       - guides/archive.md
       - guides/erase.md
       - upgrading.md
-      - upgrading-older.md
   - Testing and extending:
       - guides/testing.md
       - guides/windows.md

@@ -1,11 +1,13 @@
-"""The steps on the page Upgrading quote the manual, and no warning needs them."""
+"""The page Upgrading is short and current, and no warning needs it."""
 
 import re
 from pathlib import Path
 
+from postroom.stores.ddl.tables import LATEST
+
 ROOT = Path(__file__).parents[2]
 PAGE = (ROOT / "docs/upgrading.md").read_text("utf-8")
-FIRST_WITH_RULE = [0, 6]
+MAX_WORDS = 1500
 
 
 def test_no_warning_sends_a_new_user_to_the_upgrade_steps():
@@ -15,11 +17,9 @@ def test_no_warning_sends_a_new_user_to_the_upgrade_steps():
     assert [path for path in sources if "page Upgrading" in path.read_text("utf-8")] == []
 
 
-def test_each_step_since_0_6_quotes_a_sentence():
-    sections = re.findall(r"(?ms)^## Upgrading from (\d+)\.(\d+)\S*$(.*?)(?=^## )", PAGE)
-    newer = [text for *version, text in sections if list(map(int, version)) >= FIRST_WITH_RULE]
+def test_the_page_is_within_its_limit_of_words():
+    assert len(PAGE.split()) <= MAX_WORDS
 
-    steps = [step for text in newer for step in re.split(r"(?m)^- ", text)[1:]]
 
-    assert newer
-    assert [step for step in steps if not re.search(r'"[^"]{20,}"', step)] == []
+def test_the_alembic_step_names_the_latest_version():
+    assert set(re.findall(r"upgrade_tables\(version=(\d+)\)", PAGE)) == {str(LATEST)}

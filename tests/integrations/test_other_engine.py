@@ -101,6 +101,14 @@ def test_the_next_run_reads_current_values(engine, caplog, in_other_thread):
     assert caplog.text == ""
 
 
+def test_a_session_without_expiry_keeps_its_values(engine):
+    with Session(engine, expire_on_commit=False) as session:
+        account = load_in_a_run(session)
+        deposit_and_add_card(engine)
+
+        assert values_in_a_run(account) == (100, [1])
+
+
 @pytest.mark.parametrize("end", ["close", "expunge_all", "collect"])
 def test_a_detached_object_has_its_last_values(engine, end):
     session = Session(engine)
