@@ -60,6 +60,10 @@ class BrokerFeatures:
     """`QueueStatus.out` includes the deliveries to other processes."""
     topic_patterns: bool = False
     """A subscribed topic may be a pattern, or `check_subscription` reports that it may not."""
+    unbinding_keeps_messages: bool = False
+    """`drop_group` with topics stops new messages, and leaves the queued ones to be received."""
+    count_lag: timedelta = timedelta(0)
+    """How long counts and new bindings may take to be current; if so, a move deletes no group."""
 
 
 class Publisher(Protocol):
@@ -477,6 +481,9 @@ class QueueStatus:
     """Describes messages that stopped consumers keep from other programs, and how to free them."""
     gaps: Sequence[Gap] = field(default=(), hash=False, repr=False)
     """The losses that the broker shows now."""
+    ready_by_partition: Sequence[int] = field(default=(), compare=False, repr=False)
+    """Set if no count includes what subscribers have prefetched. Each delivery then has its index
+    in the attribute `counted_in`."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -9,6 +9,7 @@ from functools import partial
 import postroom.consumer.runtime  # noqa: F401 - before a relay runs, which a later import would block
 from postroom._internal.tasks import cancel_until_done, task_group, timeout_after, unless_stopped
 from postroom.abilities.gap_log import accepted_losses
+from postroom.app.move_gate import MoveGate
 from postroom.app.resources import Resources
 from postroom.app.standby import Standby
 from postroom.broker import Broker
@@ -16,7 +17,6 @@ from postroom.checks.broker import needs_broker, uses_default_broker
 from postroom.checks.consumer import FirstEffect, at_start, grace_exceeded, mismatch_after_commit
 from postroom.checks.finding import Finding
 from postroom.checks.store import server_findings
-from postroom.checks.takeovers import moved_handlers, takeover_warnings
 from postroom.consumer import Consumer
 from postroom.errors import StoreError, StoreUnavailable
 from postroom.events import Event, Observer, Paused, Published
@@ -27,13 +27,11 @@ from postroom.process.signals import stopped_by_signals
 from postroom.process.watchdog import watching_loop
 from postroom.relay import Relay
 from postroom.relay.names import unique_name
-from postroom.store import Pausable, Store, inbox_route
 
 Run = Callable[[asyncio.Event], Coroutine[None, None, None]]
 """Works until the event is set."""
 
 _HOUR = 3600.0
-_TAKEOVER_CHECK_SECONDS = 2.0
 _GRACE_POLL = 0.25
 """Seconds between two checks whether a stop without a time limit has got one."""
 _DRAIN = timedelta(seconds=5)
@@ -156,10 +154,11 @@ class Runner:
         application: Sequence[Consumer] = (),
     ) -> None:
         """Run a configured consumer until `stop` is set; `application` has all consumers."""
-        is_old_code = await unless_stopped(self._pause_if_moved(consumer), stop)
-        application = self.application or application
-        if not is_old_code:  # the warning would advise the opposite move
-            await unless_stopped(self._warn_of_takeovers(consumer, application), stop)
+        gate = MoveGate(
+            consumer, broker, self.undeclared_consumers, self.application or application
+        )
+        if not await unless_stopped(gate.wait(), stop):
+            return
         accepted_losses.set(self._resources.settings.health.accept_losses)
         first_commit = FirstEffect(consumer)
         consumer = consumer.within(observers=[first_commit])
@@ -176,30 +175,6 @@ class Runner:
             await self._consume(consumer, broker, stop)
             for watcher in watchers:
                 cancel_until_done(watcher)
-
-    async def _pause_if_moved(self, consumer: Consumer) -> bool:
-        """Pause old code after a move, which would repeat effects; return whether it was paused."""
-        store = consumer.store
-        if not (isinstance(store, Store) and isinstance(store, Pausable)):
-            return False
-        with suppress(Exception):  # the consumer reports an outage itself
-            async with timeout_after(_TAKEOVER_CHECK_SECONDS):
-                if finding := await moved_handlers(store, consumer):
-                    self._resources.warn(finding)
-                    reason = f"{finding.problem}; {finding.fix}"
-                    await store.pause(inbox_route(consumer.name), actor="postroom", reason=reason)
-                    return True
-        return False
-
-    async def _warn_of_takeovers(self, consumer: Consumer, application: Sequence[Consumer]) -> None:
-        """Not in the background like the other checks, because it must precede the first effect."""
-        stores = [consumer.store] if isinstance(consumer.store, Store) else []
-        with suppress(Exception):  # the consumer reports an outage itself
-            async with timeout_after(_TAKEOVER_CHECK_SECONDS):
-                known = [*self.undeclared_consumers, consumer]
-                for finding in await takeover_warnings(stores, known, application):
-                    if finding.consumer == consumer.name:
-                        self._resources.warn(finding)
 
     async def _consume(
         self, consumer: Consumer, broker: Broker | None, stop: asyncio.Event

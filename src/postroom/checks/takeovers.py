@@ -1,11 +1,10 @@
 """Find the handlers that have passed from one consumer to another without `postroom move`.
 
-`doctor`, `topology`, `rehearse` and a starting worker warn if a consumer takes a type that another
-has given up in the last 35 days. They can do so only if they read the old consumer's database.
+If a consumer takes a type that another has given up in the last 35 days, both wait at their first
+start, and `doctor`, `topology` and `rehearse` warn. That needs the old consumer's database.
 
 For a week after a move, a worker with the application's old code pauses its consumer. So does a
-worker of the new consumer that lacks the handler and would ignore its messages. Workers of release
-0.7.0 and older do not have this check.
+worker of the new consumer that lacks the handler and would ignore its messages.
 """
 
 import json
@@ -23,20 +22,22 @@ from postroom.abilities.audit_reader import AuditReader
 from postroom.abilities.optional import Abilities
 from postroom.abilities.type_history import type_histories
 from postroom.abilities.workers import TypeHistory, Worker
+from postroom.broker import Broker, Rewindable, UnlimitedRetention
 from postroom.checks.finding import Finding
 from postroom.consumer import Consumer
 from postroom.errors import StoreError, UnknownType
 from postroom.route import retyped, task_name, type_title
 from postroom.store import AuditRecord, Store
 
-MOVE = "move"
-"""The action of the audit record of a finished move."""
+MOVE, RETIRE, START_ANEW = "move", "retire", "start-anew"
+"""The actions of audit records: a finished move, a retirement, and a resume in place of a move."""
 GUIDE = "docs/guides/changing.md"
 UNFINISHED = "a move has not finished"
 _MOVED_AWAY = "it has started with a handler that was moved"
 _NOT_ARRIVED = "it has started without a handler that was moved to it"
 OLD_CODE = (_MOVED_AWAY, _NOT_ARRIVED)
-"""These and `UNFINISHED` begin the reasons of pauses."""
+WAITS = "it waits before its first effect"
+"""This, `OLD_CODE` and `UNFINISHED` begin the reasons of pauses."""
 _ROLLOUT = timedelta(minutes=5)
 """How long the old and the new workers of one deployment may run together."""
 _NEW_FOR = timedelta(days=7)
@@ -68,6 +69,13 @@ class Takeover:
     """As the old consumer had them."""
     since: datetime | None
     """When the new consumer's first worker with them started."""
+    unstarted: Collection[str] = ()
+    """Those of the types that no worker of the new consumer has had."""
+
+    @property
+    def given_up_at(self) -> datetime:
+        """When a worker of the old consumer was last seen with one of the types."""
+        return max(history.last_at for history in self.types)
 
     @property
     def command(self) -> tuple[str, ...]:
@@ -137,7 +145,7 @@ def takeovers(
     alive = {worker.consumer for worker in workers if worker.is_alive}
     in_application = {consumer.name for consumer in application}
     for old, new in permutations(current, 2):
-        taken, starts = [], []
+        taken, starts, unstarted = [], [], []
         for history in histories.get(old, {}).values():
             name = retyped(history.type, old, new)
             own = history_of(histories.get(new, {}), name)
@@ -152,14 +160,30 @@ def takeovers(
             if not (is_given_up or may_be_renamed):
                 continue
             taken.append(history)
-            starts += [own.first_at] if own and not own.is_given_up else []
+            if own and not own.is_given_up:
+                starts.append(own.first_at)
+            else:
+                unstarted.append(history.type)
         if taken:
-            yield Takeover(old, new, taken, min(starts, default=None))
+            yield Takeover(old, new, taken, min(starts, default=None), unstarted)
 
 
 async def past_moves(store: Store) -> list[PastMove]:
     """Return the finished moves in the database's audit log, oldest first."""
     return _moves_in([record async for record in AuditReader(store).new_records()])
+
+
+def consumer_detail(consumer: str) -> str:
+    """Return the detail of a `RETIRE` or `START_ANEW` record."""
+    return json.dumps({"consumer": consumer}, ensure_ascii=False)
+
+
+async def last_record(store: Store, action: str, consumer: str) -> datetime | None:
+    """Return the time of the consumer's last `RETIRE` or `START_ANEW` record."""
+    wanted = action, consumer_detail(consumer)
+    records = AuditReader(store).new_records()
+    times = [record.at async for record in records if (record.action, record.detail) == wanted]
+    return max(times, default=None)
 
 
 def _moves_in(records: Iterable[AuditRecord]) -> list[PastMove]:
@@ -250,7 +274,7 @@ def moved_away(
 async def unfinished_takeovers(
     stores: Iterable[Store], consumers: Sequence[Consumer], application: Sequence[Consumer]
 ) -> list[Takeover]:
-    """Return the takeovers by these consumers that no move has completed. Raises StoreError."""
+    """Return these consumers' takeovers that no move or resume has ended. Raises StoreError."""
     # A store need not be hashable.
     workers = [(store, await Abilities(store).workers()) for store in stores]
     homes = {worker.consumer: store for store, own in workers for worker in own}
@@ -258,13 +282,82 @@ async def unfinished_takeovers(
     everyone = [worker for _, own in workers for worker in own]
     unfinished = []
     for takeover in takeovers(everyone, consumers, application):
-        if takeover.new not in names:
-            continue
-        histories = {history.type: history for history in takeover.types}
-        moved = moved_away(await past_moves(homes[takeover.old]), takeover.old, histories)
-        if types := [history for history in takeover.types if history.type not in moved]:
-            unfinished.append(replace(takeover, types=types))
+        store = homes[takeover.old]
+        rest = takeover.new in names and await _not_moved(store, takeover)
+        if rest and not await _starts_anew(store, rest.new, rest.given_up_at):
+            unfinished.append(rest)
     return unfinished
+
+
+async def _not_moved(store: Store, takeover: Takeover) -> Takeover | None:
+    histories = {history.type: history for history in takeover.types}
+    moved = moved_away(await past_moves(store), takeover.old, histories)
+    types = [history for history in takeover.types if history.type not in moved]
+    return replace(takeover, types=types) if types else None
+
+
+async def _starts_anew(store: Store, consumer: str, *times: datetime | None) -> bool:
+    """Return whether an operator has ended the consumer's wait after the earliest of the times."""
+    resumed_at = await last_record(store, START_ANEW, consumer)
+    return resumed_at is not None and resumed_at >= min(filter(None, times))
+
+
+async def awaited_move(
+    store: Store,
+    consumer: Consumer,
+    broker: Broker | None,
+    *,
+    known: Sequence[Consumer],
+    application: Sequence[Consumer],
+    waiting_since: datetime | None,
+) -> str | None:
+    """Return why a consumer may not start yet, as the reason of a pause. Raises StoreError."""
+    name, workers = consumer.name, await Abilities(store).workers()
+    resume = f"run `postroom resume {shell.quote(name)}`"
+    for found in takeovers(workers, known, application):
+        takeover = name in (found.old, found.new) and await _not_moved(store, found)
+        if not takeover or not await _is_first_start(store, name, takeover):
+            continue
+        if await _starts_anew(store, name, takeover.given_up_at, waiting_since):
+            continue
+        return (
+            f"{WAITS}, because handlers have passed from {takeover.old} to {takeover.new} without "
+            f"their ids and messages; run `postroom {' '.join(takeover.command)}` with the new "
+            f"code or, if {takeover.new} should handle them anew, {resume} (see {GUIDE})"
+        )
+    if _gets_history(consumer, broker) and all(worker.consumer != name for worker in workers):
+        retired_at = await last_record(store, RETIRE, name)
+        if retired_at is None or await _starts_anew(store, name, retired_at):
+            return None
+        if not any(move.new == name and move.at > retired_at for move in await past_moves(store)):
+            return (
+                f"{WAITS}, because it was retired, and would handle all that its broker has "
+                f"retained again; if it should, {resume} (see {GUIDE})"
+            )
+    return None
+
+
+async def _is_first_start(store: Store, consumer: str, takeover: Takeover) -> bool:
+    """Return whether the consumer has yet to run with its part of the takeover."""
+    types = [history for history in takeover.types if history.type in takeover.unstarted]
+    if consumer == takeover.new:
+        return bool(types)
+    # Old code after a move looks like the opposite takeover; `moved_handlers` reports that.
+    now, moves = await store.now(), moved_away(await past_moves(store), takeover.new, {})
+    received = {
+        retyped(move.type, move.old, consumer)
+        for move in moves.values()
+        if move.new == consumer and now - move.at < _NEW_FOR
+    }
+    return any(not history.is_given_up and history.type not in received for history in types)
+
+
+def _gets_history(consumer: Consumer, broker: Broker | None) -> bool:
+    """Return whether a new group of the consumer receives the messages of the past."""
+    source = consumer.source
+    if broker is None or broker.features.retention_is_ttl or source.group is not None:
+        return False  # a retirement leaves the group that a `Source` names
+    return isinstance(broker, Rewindable | UnlimitedRetention) and source.start != "latest"
 
 
 async def takeover_warnings(

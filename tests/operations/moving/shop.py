@@ -110,8 +110,8 @@ class Shop:
         engine.dispose()
 
     @asynccontextmanager
-    async def running(self, app):
-        """Create the topology, and run the workers during the block."""
+    async def starting(self, app):
+        """Create the topology, and start the workers, which may wait for a move."""
         async with AsyncExitStack() as stack:
             for consumer in app.consumers:
                 if (broker := app.broker_of(consumer)) and hasattr(broker, "apply_topology"):
@@ -120,6 +120,12 @@ class Shop:
             started = time.monotonic()
             for consumer in app.consumers:
                 await stack.enter_async_context(app.running_consumer(consumer))
+            yield started
+
+    @asynccontextmanager
+    async def running(self, app):
+        """Run the workers during the block."""
+        async with self.starting(app) as started:
             await until(lambda: self.are_recorded(app))
             startup = time.monotonic() - started
             yield
@@ -127,17 +133,25 @@ class Shop:
             if len(app.consumers) > 1:
                 await asyncio.sleep(started + 2 * startup - time.monotonic())
 
+    async def resume_instead_of_moving(self, app):
+        async with self.starting(app):
+            pass
+        for pause in await app.store.pauses():
+            await Operations(app).resume(route=pause.route, actor=ACTOR)
+
     async def are_recorded(self, app):
+        assert not [pause for pause in await app.store.pauses() if "it waits" in pause.reason]
         alive = {worker.consumer for worker in await app.store.workers() if worker.is_alive}
         return alive >= {consumer.name for consumer in app.consumers}
 
-    def put(self, app, kind, key=None, *, error=None, **options):
+    def put(self, app, kind, key=None, *, error=None, padding=None, **options):
         number = next(self._numbers)
         key = key or f"order-{number % _KEYS}"
         if error is not None:
             self.failing[number] = error
+        body = {"number": number, "padding": padding} if padding else {"number": number}
         with app.begin() as session:
-            app.put(session, {"number": number}, type=self.prefix + kind, key=key, **options)
+            app.put(session, body, type=self.prefix + kind, key=key, **options)
         self.sent.append((kind, key, number))
         return number
 
@@ -252,6 +266,11 @@ def database_url(kind, server, folder):
             yield "mysql+pymysql:" + url.partition(":")[2]
 
 
+def shorten_count_lag(monkeypatch):
+    """The stand-in for SNS has current counts."""
+    monkeypatch.setattr("postroom.brokers.sqs.broker._COUNT_LAG", timedelta(seconds=0.5))
+
+
 @pytest.fixture
 def shop(request, tmp_path, monkeypatch):
     """Takes a parameter of `pairs`; by default SQLite and the embedded broker."""
@@ -259,6 +278,8 @@ def shop(request, tmp_path, monkeypatch):
         monkeypatch.setattr(drain, "_CHECK_INTERVAL", 0.02)
     name, servers = getattr(request, "param", ("sqlite-embedded", {}))
     database, broker = name.split("-")
+    if broker == "sns":
+        shorten_count_lag(monkeypatch)
     with ExitStack() as stack:
         store_url = stack.enter_context(database_url(database, servers.get(database), tmp_path))
         place = stack.enter_context(brokers._KINDS[broker](servers.get(broker), tmp_path))

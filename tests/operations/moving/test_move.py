@@ -51,6 +51,8 @@ async def test_a_renamed_consumer_continues_and_its_old_name_is_gone(shop):
         async with shop.traffic("placed paid"):
             result = await shop.move(app, "billing", "invoicing").apply(actor=ACTOR)
         await shop.finish(app, "placed paid")
+        if app.broker.features.count_lag:
+            result = await Operations(app).retire("billing").apply(actor=ACTOR)
         app.know([shop.name("billing")])
         status = await Operations(app).status()
 
@@ -174,6 +176,7 @@ async def test_a_move_after_the_mistake_frees_the_old_consumers_keys(shop):
     async with shop.deployed(billing="placed paid") as app, shop.running(app):
         pass
     async with shop.deployed(billing="placed", invoicing="paid") as app:
+        await shop.resume_instead_of_moving(app)
         async with shop.running(app):
             shop.put(app, "paid", "order-0")
             shop.put(app, "placed", "order-0")
@@ -214,6 +217,7 @@ async def test_messages_of_a_local_route_keep_their_place_before_the_new_produce
         later = shop.sent.pop()
         route_to("invoicing")
         async with shop.deployed(options=options, invoicing="paid") as app:
+            await shop.resume_instead_of_moving(app)
             async with shop.running(app):  # so that its lanes have marks above the old rows
                 shop.put(app, "paid", "other")
                 await shop.handled(1)

@@ -39,6 +39,7 @@ STEPS = {
     "move_schedules": RecordMove,
     "copy_gaps": RecordMove,
     "unbind_old": BacklogMove,
+    "empty_old": BacklogMove,
     "_record": Move,
     "_retire_if_empty": Move,
     "_drop_groups": Retirement,

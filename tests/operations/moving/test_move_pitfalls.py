@@ -242,8 +242,7 @@ async def test_old_code_does_not_ignore_the_messages_that_it_was_given(shop):
     assert any("without a handler that was moved to it" in problem for problem in problems)
 
     async with shop.deployed(options=BOTH_IGNORE, **AFTER) as app:
-        for name in AFTER:
-            await Operations(app).resume(name, actor=ACTOR)
+        await shop.move(app, "billing", "shipping").apply(actor=ACTOR)
         await shop.finish(app, "placed paid")
 
 

@@ -110,10 +110,12 @@ async def test_a_queue_that_a_source_names_stays(shop, retired):
     assert sum(queue.ready for queue in queues) == 6
 
 
-async def test_a_consumer_whose_handler_has_moved_gets_a_warning(shop):
+async def test_a_consumer_whose_handler_has_moved_needs_force(shop):
     await run_old(shop, billing="placed paid")
 
     async with shop.deployed(invoicing="placed paid") as app:
-        (notice,) = (await Operations(app).retire("billing").preview()).warnings
+        with pytest.raises(InvalidOperation, match="run `postroom move billing invoicing` instead"):
+            await Operations(app).retire("billing").apply(actor=ACTOR)
+        result = await Operations(app).retire("billing", force=True).apply(actor=ACTOR)
 
-    assert "run `postroom move billing invoicing` instead" in notice.message
+    assert (result.queued, result.ids) == (6, 8)

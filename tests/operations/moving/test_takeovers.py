@@ -1,10 +1,9 @@
-"""A handler that moves without `postroom move` is reported before it does harm."""
+"""A handler that moves without `postroom move` is reported, and its consumers wait."""
 
 from datetime import timedelta
 
 import pytest
 
-from postroom import events
 from postroom.consumer import heartbeat
 from postroom.operations import Operations, Selection
 from tests.operations.moving.shop import ACTOR, on, run_old
@@ -21,20 +20,9 @@ async def warnings(shop, app):
     operations = Operations(app)
     doctor = [finding.sentence() for finding in (await operations.checks()).warnings]
     rehearsal = [notice.message for notice in (await operations.rehearse()).warnings]
-    shop.events.clear()
-    async with shop.running(app):
-        pass
-    before_start = shop.events[: _index(shop.events, events.ConsumerStarted, "invoicing")]
-    worker = [event.cure for event in before_start if isinstance(event, events.Warned)]
+    async with shop.starting(app):
+        worker = [pause.reason for pause in await app.store.pauses()]
     return [any(COMMAND in text for text in texts) for texts in (doctor, rehearsal, worker)]
-
-
-def _index(recorded, kind, consumer):
-    return next(
-        index
-        for index, event in enumerate(recorded)
-        if isinstance(event, kind) and event.consumer == consumer
-    )
 
 
 @pytest.mark.parametrize("code", [MOVED, RENAMED], ids=["moved", "renamed"])
@@ -93,7 +81,11 @@ async def test_status_advises_the_move_and_no_discard(shop):
         status = await Operations(app).status()
         return [problem for problem in status.problems if "no handler takes" in problem]
 
-    async with shop.deployed(**MOVED) as app, shop.running(app):
+    async with (
+        shop.deployed(billing="placed") as old,
+        shop.running(old),
+        shop.deployed(**MOVED) as app,
+    ):
         (problem,) = await until(lambda: advice(app))
 
     assert COMMAND in problem
@@ -112,16 +104,17 @@ async def test_status_advises_to_retire_a_consumer_that_the_application_lacks(sh
 
 
 @pytest.mark.parametrize("code", [MOVED, RENAMED], ids=["moved", "renamed"])
-async def test_a_repair_names_the_move_that_keeps_it_from_repeating_effects(shop, code):
+async def test_a_repair_skips_what_the_former_consumer_has_handled(shop, code):
     await run_old(shop, billing="placed paid")
 
     async with shop.deployed(**code) as app:
+        operations = Operations(app)
         selection = Selection(consumer="invoicing", type=f"{shop.prefix}paid")
-        before = await Operations(app).reconcile(selection, include_in_flight=True)
+        report = await operations.reconcile(selection, include_in_flight=True)
+        await operations.repair(report).apply(actor=ACTOR)
         await shop.move(app, "billing", "invoicing").apply(actor=ACTOR)
-        after = await Operations(app).reconcile(selection, include_in_flight=True)
+        await shop.finish(app, "placed paid")
 
-    (warning,) = [notice.message for notice in before.warnings if COMMAND in notice.message]
+    (warning,) = [notice.message for notice in report.warnings if COMMAND in notice.message]
     assert "billing has handled 4 messages" in warning
-    assert [(balance.handled, balance.missing) for balance in before.consumers] == [(0, 10)]
-    assert [(balance.handled, balance.missing) for balance in after.consumers] == [(4, 0)]
+    assert [(balance.handled, balance.missing) for balance in report.consumers] == [(4, 6)]

@@ -460,7 +460,14 @@ class KafkaBroker:
         return None if count == 0 and not await self.kept_forever([name]) else count
 
     async def _delete(self, kind: Literal["group", "topic"], name: str) -> None:
-        if (error := await self._admin().delete(kind, name)) is None:
+        # A static member does not leave its group when it stops, so wait until it has expired.
+        patience = self._session_timeout + self._timeout if self._process_identity else 0
+        deadline = time.monotonic() + patience
+        while (error := await self._admin().delete(kind, name)) is not None:
+            if error.code() != KafkaError.NON_EMPTY_GROUP or time.monotonic() >= deadline:
+                break
+            await asyncio.sleep(1)
+        if error is None:
             return
         if error.code() == KafkaError.NON_EMPTY_GROUP:
             raise InvalidOperation(

@@ -84,7 +84,9 @@ class Admin:
             delayed=None,
             dead=dead_count,
             oldest_at=None,
-            consumers=sum(each.consumer_count or 0 for each in members),
+            # A partition's channel can outlast that of its member.
+            consumers=max((each.consumer_count or 0 for each in (*members, *queues)), default=0),
+            ready_by_partition=[each.message_count or 0 for each in queues],
         )
 
     async def dead_letters(self, group: str, limit: int) -> list[DeadLetter]:

@@ -196,6 +196,7 @@ class RabbitmqBroker:
             reports_unroutable=True,
             max_message_bytes=self._limit,
             topic_patterns=True,
+            unbinding_keeps_messages=True,
         )
 
     async def open(self) -> None:

@@ -75,10 +75,9 @@ class Layouts:
             # Delayed messages first: they move on to the queues.
             delayed = await _count_delayed(connection, names, group)
             queues = await passive(connection, *names.partition_queues(group))
-            consumers = sum(
-                one.consumer_count or 0
-                for one in await passive(connection, names.member_count(group))
-            )
+            members = await passive(connection, names.member_count(group))
+            # The counts omit what a consumer has prefetched, even one whose process has died.
+            consumers = max((one.consumer_count or 0 for one in (*members, *queues)), default=0)
             found, wanted = names.partitions, self._names.partitions
             if consumers:
                 raise SettingsError(
@@ -102,9 +101,13 @@ class Layouts:
             bindings = names.bindings(group, topics)
             await call_all(connection, *(unbinding(names, group, each) for each in bindings))
         await self.require_finished(group, old)
-        for names in old:
-            await self.delete(group, names)
+        lost = sum([await self.delete(group, names) for names in old])
         await self.delete_shared(group, members=self._names.partitions is None)
+        if lost:
+            raise SettingsError(
+                f"the old queues of the group {group!r} got messages just before they were deleted "
+                f"({lost}): apply again, and run `postroom reconcile --repair`"
+            )
 
     async def delete(self, group: str, names: Names) -> int:
         """Delete a layout; return the number of messages that it had."""

@@ -308,6 +308,11 @@ class RabbitmqDelivery:
         return self._redelivered or self._failed > 0
 
     @property
+    def counted_in(self) -> int:
+        """Its index in `QueueStatus.ready_by_partition`."""
+        return self._subscription.partition
+
+    @property
     def is_revoked(self) -> bool:
         """Whether its channel has closed, so that RabbitMQ has requeued it."""
         return self._subscription.ended

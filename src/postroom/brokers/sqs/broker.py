@@ -10,6 +10,7 @@ from functools import partial
 
 from postroom._internal.tasks import for_each
 from postroom.broker import (
+    ALL_TOPICS,
     BrokerFeatures,
     DeadLetter,
     Delivery,
@@ -58,6 +59,8 @@ from postroom.errors import (
 )
 from postroom.message import Message
 
+_COUNT_LAG = timedelta(minutes=1)
+"""AWS takes up to this long to update a count, and to apply a new SNS subscription."""
 _RECHECK_AFTER = 300.0
 _log = logging.getLogger(__name__)
 
@@ -170,6 +173,8 @@ class SqsBroker:
             ordered_across_topics=False,
             read_only_ping=True,
             retention_is_ttl=True,
+            unbinding_keeps_messages=True,
+            count_lag=_COUNT_LAG,
         )
 
     async def open(self) -> None:
@@ -283,9 +288,10 @@ class SqsBroker:
     def subscribe(
         self, topics: Sequence[str], *, group: str, prefetch: int
     ) -> AbstractAsyncContextManager[AsyncIterator[Delivery]]:
-        """Consume from the group's queues with long polling."""
+        """Consume from the group's queues; without topics, from the queue that SNS has filled."""
         check_positive(prefetch=prefetch)
-        return self._subscribe(self._plan({group: topics}), prefetch)
+        sources = self._plan({group: topics}) or [self._names.source(group, ALL_TOPICS)]
+        return self._subscribe(sources, prefetch)
 
     def topology(self, groups: Mapping[str, Sequence[str]]) -> Sequence[TopologyPart]:
         """Return the groups' resources, and those of the option `queues`. Raises ValueError."""

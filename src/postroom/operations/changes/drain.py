@@ -1,9 +1,16 @@
-"""Take what waits for a stopped consumer in its broker, so that an inbox can store it."""
+"""Take what waits for a stopped consumer in its broker, so that an inbox can store it.
+
+A count of 0 during a subscription proves nothing: RabbitMQ does not count the messages that are on
+their way to a subscriber. So a drain first counts while the group has no subscriber, and ends only
+when it has received that many, or when another such count is 0.
+"""
 
 import asyncio
 import time
+from collections import Counter
 from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 from contextlib import suppress
+from dataclasses import dataclass
 from datetime import datetime
 
 from postroom._internal.tasks import cancel_until_done, timeout_after
@@ -14,6 +21,10 @@ from postroom.operations.notices import counted
 
 _BATCH = 500
 _CHECK_INTERVAL = 0.25
+_EMPTY_CHECKS = 2
+"""More than one, because a message can be between two states during the first."""
+_QUIET_CHECKS = 8
+"""After so many, the counted messages that have not arrived may have expired."""
 _PATIENCE = 90.0
 """Seconds without progress; longer than any broker keeps the messages of a killed process."""
 
@@ -27,60 +38,116 @@ async def group_queues(broker: Broker, group: str, topics: Sequence[str] = ()) -
     raise InvalidOperation(f"the {broker.name} broker driver cannot list the backlog of a group")
 
 
-async def drain(
-    broker: Broker,
-    group: str,
-    topics: Sequence[str],
-    *,
-    until: datetime,
-    store: Callable[[Sequence[Delivery]], Awaitable[None]],
-    progress: Callable[[int, int], object],
-) -> None:
-    """Pass on all that was published before `until`, in order, and acknowledge it after that."""
-
-    async def backlog() -> int:
+async def idle_queues(broker: Broker, group: str, topics: Sequence[str] = ()) -> list[QueueStatus]:
+    """Return the group's queues once no subscriber can hold messages that the counts omit."""
+    deadline = time.monotonic() + _PATIENCE
+    readings: list[list[QueueStatus]] = []
+    while True:
         queues = await group_queues(broker, group, topics)
-        return sum(_older(broker, queue, until, topics) for queue in queues)
-
-    total, taken, empty_checks = await backlog(), 0, 0
-    arrived = asyncio.Queue[Delivery]()
-    async with broker.subscribe(topics, group=group, prefetch=2 * _BATCH) as deliveries:
-        receiving = asyncio.create_task(_receive(deliveries, arrived))
-        checked_at = progressed_at = time.monotonic()
-        try:
-            # Two checks, because a message can be on its way here during the first.
-            while empty_checks < 2:  # noqa: PLR2004
-                batch = await _next_batch(arrived)
-                if receiving.done():
-                    raise receiving.exception() or BrokerUnavailable("the subscription ended")
-                if batch:
-                    await store(batch)
-                    await asyncio.gather(*map(_ack, batch))
-                    taken += len(batch)
-                    progress(taken, max(total, taken))
-                if len(batch) == _BATCH or (batch and taken <= total):
-                    progressed_at = time.monotonic()
-                if len(batch) < _BATCH and time.monotonic() - checked_at >= _CHECK_INTERVAL:
-                    left = await backlog()
-                    empty_checks += not left
-                    checked_at = time.monotonic()
-                    if left and checked_at - progressed_at > _PATIENCE:
-                        raise BrokerUnavailable(
-                            f"group {group} still has {counted(left, 'message')}: stop any process "
-                            "that reads it or, if they keep arriving, pause their route"
-                        )
-        finally:
-            cancel_until_done(receiving)
-            await asyncio.wait((receiving,))
+        if not any(queue.ready_by_partition for queue in queues):
+            return queues
+        subscribers = sum(queue.consumers or 0 for queue in queues)
+        # A quorum queue that is too busy to answer is reported as empty, so count again.
+        readings = [] if subscribers else [*readings, queues]
+        if len(readings) == _EMPTY_CHECKS:
+            return max(reversed(readings), key=lambda reading: sum(map(queue_size, reading)))
+        if subscribers and time.monotonic() > deadline:
+            raise BrokerUnavailable(
+                f"group {group} still has {counted(subscribers, 'subscriber')}: stop any process "
+                "that reads it, and run this again"
+            )
+        await asyncio.sleep(_CHECK_INTERVAL)
 
 
-def _older(broker: Broker, queue: QueueStatus, until: datetime, topics: Sequence[str]) -> int:
-    """Return the size of the queue's backlog, or 0 if none of it is from before then."""
-    is_read = queue.topic == ALL_TOPICS or queue.topic in topics
-    if not is_read or (queue.oldest_at is not None and queue.oldest_at >= until):
-        return 0
-    # Without `counts_in_flight`, `out` is only what this process has received.
-    return queue_size(queue) - (0 if broker.features.counts_in_flight else queue.out)
+@dataclass(kw_only=True)
+class Drain:
+    """Passes on all that was published before `until`, in order, and acknowledges it after that."""
+
+    broker: Broker
+    group: str
+    topics: Sequence[str]
+    until: datetime
+    store: Callable[[Sequence[Delivery]], Awaitable[None]]
+    progress: Callable[[int, int], object]
+    _taken: int = 0
+    _progressed_at: float = 0
+
+    async def run(self) -> None:
+        """Raise BrokerUnavailable if messages are left that cannot be taken."""
+        backlog, quiet_checks = await self._count(), _QUIET_CHECKS
+        self._progressed_at = time.monotonic()
+        while not await self._take(backlog, quiet_checks) and (backlog := await self._count()):
+            self._require_progress(backlog.total())
+            quiet_checks *= 2  # they may only be slow to arrive
+
+    async def _count(self) -> Counter[int]:
+        """Return the backlog by partition, or all of it under 0 if the counts omit nothing."""
+        backlog = Counter[int]()
+        for queue in filter(self._is_read, await idle_queues(self.broker, self.group, self.topics)):
+            backlog.update(dict(enumerate(queue.ready_by_partition or [queue_size(queue)])))
+        return +backlog
+
+    async def _take(self, backlog: Counter[int], quiet_checks: int) -> bool:
+        """Return False if the group looks empty, although a part of `backlog` has not arrived."""
+        arrived = asyncio.Queue[Delivery]()
+        subscription = self.broker.subscribe(self.topics, group=self.group, prefetch=2 * _BATCH)
+        async with subscription as deliveries:
+            receiving = asyncio.create_task(_receive(deliveries, arrived))
+            checked_at, empty_checks, most_buffered = time.monotonic(), 0, 0
+            try:
+                while empty_checks < (quiet_checks if backlog else _EMPTY_CHECKS):
+                    batch = await _next_batch(arrived)
+                    if receiving.done():
+                        raise receiving.exception() or BrokerUnavailable("the subscription ended")
+                    if batch:
+                        empty_checks = 0 if backlog else empty_checks
+                        backlog = await self._pass_on(batch, backlog)
+                    if len(batch) < _BATCH and time.monotonic() - checked_at >= _CHECK_INTERVAL:
+                        left, buffered = await self._older()
+                        checked_at = time.monotonic()
+                        if buffered > most_buffered:  # a driver may hold them back to sort them
+                            most_buffered, self._progressed_at = buffered, checked_at
+                        left += buffered if backlog else 0
+                        empty_checks += not left
+                        self._require_progress(left)
+            finally:
+                cancel_until_done(receiving)
+                await asyncio.wait((receiving,))
+        return not backlog
+
+    async def _pass_on(self, batch: Sequence[Delivery], backlog: Counter[int]) -> Counter[int]:
+        """Store and acknowledge the deliveries; return the rest of the backlog."""
+        await self.store(batch)
+        await asyncio.gather(*map(_ack, batch))
+        # See `QueueStatus.ready_by_partition`.
+        rest = backlog - Counter(getattr(delivery, "counted_in", 0) for delivery in batch)
+        if len(batch) == _BATCH or rest != backlog:
+            self._progressed_at = time.monotonic()
+        self._taken += len(batch)
+        self.progress(self._taken, self._taken + rest.total())
+        return rest
+
+    async def _older(self) -> tuple[int, int]:
+        """Return the size of the queues that may have older messages, and of our buffer."""
+        queues = [
+            queue
+            for queue in await group_queues(self.broker, self.group, self.topics)
+            if self._is_read(queue) and (queue.oldest_at is None or queue.oldest_at < self.until)
+        ]
+        # Without `counts_in_flight`, `out` is only what this process has received.
+        buffered = 0 if self.broker.features.counts_in_flight else sum(q.out for q in queues)
+        return sum(map(queue_size, queues)) - buffered, buffered
+
+    def _is_read(self, queue: QueueStatus) -> bool:
+        return queue.topic == ALL_TOPICS or queue.topic in self.topics
+
+    def _require_progress(self, left: int) -> None:
+        patience = _PATIENCE + self.broker.features.count_lag.total_seconds()
+        if left and time.monotonic() - self._progressed_at > patience:
+            raise BrokerUnavailable(
+                f"group {self.group} still has {counted(left, 'message')}: stop any process that "
+                "reads it or, if they keep arriving, pause their route"
+            )
 
 
 async def _receive(deliveries: AsyncIterator[Delivery], arrived: asyncio.Queue[Delivery]) -> None:

@@ -7,6 +7,7 @@ Each step can be repeated, and no message leaves one place before it is in the n
 3. Store the new group's backlog. It repeats those messages, and has its own types.
 4. Copy the ids. They have no type, so step 3 has to show which of them belong to those own types.
 5. Unbind the old consumer, and repeat step 2 for what has reached it meanwhile.
+6. If it has no type left, retire it, unless its group may have a message that the new one lacks.
 
 Stored messages get the header `postroom-moved-from`. Ids are copied with their times, and include
 those of other types unless an outbox row shows the type. Key versions are copied if the new
@@ -18,15 +19,15 @@ Old code that starts after a move binds its group again. If it has handled none 
 second move stores the new group's backlog first, and changes no id or version of the new consumer.
 
 If the code lacks the old consumer, it is taken to have had the options of the new one. On SQS and
-Service Bus, the move gives up if a queue has not been empty within 90 seconds. The counts in the
-result are those of the old consumer at the start.
+Service Bus, the move gives up if a queue is never seen empty. The counts in the result are those of
+the old consumer at the start.
 """
 
 import json
 from collections import Counter
 from dataclasses import dataclass, replace
 
-from postroom.checks.takeovers import MOVE, OLD_CODE, UNFINISHED
+from postroom.checks.takeovers import MOVE, OLD_CODE, UNFINISHED, WAITS
 from postroom.message import State
 from postroom.operations.changes.consumer_change import (
     ConsumerChangeResult,
@@ -34,6 +35,7 @@ from postroom.operations.changes.consumer_change import (
     require_stopped,
     stored_pages,
 )
+from postroom.operations.changes.drain import idle_queues
 from postroom.operations.changes.execute import announce
 from postroom.operations.changes.move_backlog import BacklogMove
 from postroom.operations.changes.move_plan import MovePlan
@@ -70,7 +72,14 @@ class Move:
             text = f"{old.name} keeps {', '.join(sorted(plan.remaining))}"
             fix = "move what other consumers now have; then, if it is removed, `postroom retire` it"
             plan.sources.note("not_retired", f"{text}; {fix}")
-        queues = await plan.queues(old) if plan.uses_broker else []
+        queues = await plan.queues(old) if plan.uses_broker or plan.empties_group else []
+        keeps_group = bool(queues and old.broker and old.broker.features.count_lag)
+        if plan.retires and not left and keeps_group:
+            text = (
+                f"the broker's counts cannot prove that group {old.consumer.group} is empty, so it "
+                f"stays; a few minutes after the move, run `postroom retire {old.name}`"
+            )
+            plan.sources.warn("not_retired", text)
         ids, versions = await old.tables.count_ids(old.name) if plan.is_first else (0, 0)
         return ConsumerChangeResult(
             types=tuple(plan.types),
@@ -78,7 +87,7 @@ class Move:
             queued=sum(queue_size(queue) + queue.dead for queue in queues),
             ids=ids,
             versions=versions if plan.copies_versions else 0,
-            retired=plan.retires and not left,
+            retired=plan.retires and not left and not keeps_group,
             warnings=plan.sources.notices,
         )
 
@@ -106,9 +115,8 @@ class Move:
         if not plan.is_repeat:
             await records.move_schedules(actor)
             await records.copy_gaps(actor)
-        if plan.uses_broker:
-            await backlog.unbind_old()
-            await backlog.store_old(is_last=True)
+        if plan.uses_broker or plan.empties_group:
+            await backlog.empty_old()
             await records.move_rows()
         await self._record(actor, records.moved)
         is_retired = plan.retires and await self._retire_if_empty(actor, progress)
@@ -118,10 +126,14 @@ class Move:
 
     async def _pause(self, actor: str) -> None:
         plan, old, new = self.plan, self.plan.old, self.plan.new
+        for side in (new, old):  # their workers go on waiting, and for this move's pause instead
+            pause = await side.pause_of(inbox_route(side.name))
+            if pause is not None and pause.reason.startswith(WAITS):
+                await side.pauses.resume(pause.route, actor=actor, reason="moving")
         earlier = await old.pause_of(inbox_route(old.name))
         if (
             earlier
-            and not earlier.reason.startswith((UNFINISHED, *OLD_CODE))
+            and not earlier.reason.startswith((UNFINISHED, WAITS, *OLD_CODE))
             and not plan.is_repeat
         ):
             await new.pauses.pause(
@@ -152,22 +164,36 @@ class Move:
             await audit.record(MOVE, actor=actor, detail=detail, count=count)
 
     async def _retire_if_empty(self, actor: str, progress: Progress) -> bool:
-        sources, old = self.plan.sources, self.plan.old
+        plan, sources, old = self.plan, self.plan.sources, self.plan.old
         if not (await self.count()).retired:
             return False
         # Only the group that this move has drained.
         drained = old.consumer.broker, old.consumer.group
         listed = await own_queues_of(sources, old.name, old.database)
         queues = {place: listed[place] for place in listed if place == drained}
-        if not self.plan.uses_broker and any(
-            queue_size(queue) for own in queues.values() for queue in own
-        ):
-            queues = {}
-        await Retirement(sources, old.name, old.database, queues, old.consumer).run(actor, progress)
+        if any(queues.values()) and (left := await self._left_in_group()):
+            text = (
+                f"group {old.consumer.group} still has {counted(left, 'message')}, so it stays; "
+                f"run this again, or delete them with `postroom retire {old.name} --force`"
+            )
+            sources.warn("not_retired", text)
+            return False
+        await Retirement(
+            sources, old.name, old.database, queues, old.consumer, is_empty=plan.empties_group
+        ).run(actor, progress)
         return True
 
+    async def _left_in_group(self) -> int:
+        """Count the old group's messages that the new group may lack."""
+        plan, old = self.plan, self.plan.old
+        queues = await idle_queues(old.broker, old.consumer.group) if old.broker else []
+        # A group that is still bound has got later messages, but so has the new one.
+        has_only_copies = not plan.empties_group and (plan.uses_broker or plan.is_resumed)
+        return sum(queue.dead + (0 if has_only_copies else queue_size(queue)) for queue in queues)
+
     async def _resume(self, actor: str) -> None:
+        ended = self.plan.pause_reason, WAITS, *OLD_CODE
         for side in (self.plan.old, self.plan.new):
             pause = await side.pause_of(inbox_route(side.name))
-            if pause is not None and pause.reason.startswith((self.plan.pause_reason, *OLD_CODE)):
+            if pause is not None and pause.reason.startswith(ended):
                 await side.pauses.resume(pause.route, actor=actor, reason="moved")

@@ -1,6 +1,7 @@
 """The steps of a move in the broker: bind, unbind, and store both groups' messages."""
 
-from collections.abc import Awaitable, Callable, Sequence
+import asyncio
+from collections.abc import Awaitable, Callable, Mapping, Sequence
 from dataclasses import dataclass, replace
 from datetime import datetime, timedelta
 from functools import partial
@@ -16,12 +17,14 @@ from postroom.consumer.versions import ParkGaps
 from postroom.errors import CodecUnavailable, InvalidOperation
 from postroom.message import Message
 from postroom.operations.changes.consumer_change import Progress
-from postroom.operations.changes.drain import drain
+from postroom.operations.changes.drain import Drain, idle_queues
 from postroom.operations.changes.move_plan import FOREVER, NEVER, MovePlan, Side
+from postroom.operations.groups import queue_size
 from postroom.outcome import Dead
 from postroom.store import Kept
 
 _DEAD_LETTERS_PER_TRANSACTION = 200
+_LAST_DRAINS = 3
 _CLOCK_MARGIN = timedelta(seconds=5)
 """Between the clocks of the broker and the database."""
 
@@ -41,28 +44,55 @@ class BacklogMove:
         if broker and (not isinstance(broker, Builder) or consumer.source.start != "earliest"):
             async with broker.subscribe(consumer.topics, group=consumer.group, prefetch=1):
                 pass  # this fixes the group's position
+        # The counts must include all that was published before the bindings applied.
+        await self._wait("apply the bindings and count", 2 * self.plan.count_lag)
+
+    async def _wait(self, step: str, duration: timedelta) -> None:
+        seconds = round(duration.total_seconds())
+        for second in range(seconds):
+            self.progress(f"waiting for the broker to {step}", second + 1, seconds)
+            await asyncio.sleep(1)
+
+    async def empty_old(self) -> None:
+        """Unbind the old group, and store what has reached it since its backlog was stored."""
+        plan, old = self.plan, self.plan.old
+        await self.unbind_old()
+        await self._wait("count", plan.count_lag)
+        for _ in range(_LAST_DRAINS):
+            await self.store_old(is_last=True)
+            if not plan.empties_group or old.broker is None:
+                return
+            await self.unbind_old()  # with `declare`, a subscription binds a `Source` again
+            if not any(map(queue_size, await idle_queues(old.broker, old.consumer.group))):
+                return
 
     async def unbind_old(self) -> None:
         """Remove the topics that the old consumer no longer needs from its group."""
         plan, old = self.plan, self.plan.old
-        if plan.retires or not plan.unused_topics or not await old.queues():
+        topics = [] if plan.retires else plan.unused_topics
+        if plan.empties_group:
+            topics = [*plan.topics, *old.consumer.topics, *_binding_keys(old)]
+        if not topics or not await old.queues():
             return
         try:
-            await cast("Keeper", old.broker).drop_group(old.consumer.group, plan.unused_topics)
+            await cast("Keeper", old.broker).drop_group(old.consumer.group, topics)
         except InvalidOperation as error:  # another team's queue
-            text = f"{old.name} may still receive {', '.join(plan.unused_topics)}: {error}"
+            text = f"{old.name} may still receive {', '.join(topics)}: {error}"
             plan.sources.warn("still_subscribed", text)
 
     async def store_dead_letters(self) -> None:
         """Turn both groups' dead letters into dead rows of their inboxes."""
         for side in (self.plan.old, self.plan.new):
-            broker, group = side.broker, side.consumer.group
-            if isinstance(broker, Keeper) and any(queue.dead for queue in await side.queues()):
-                read = partial(broker.dead_letters, group, limit=_DEAD_LETTERS_PER_TRANSACTION)
-                while letters := await read():
-                    rows = [self._dead_row(side, letter) for letter in letters]
-                    await side.tables.store_messages(side.name, rows)
-                    await broker.discard_dead(group, [letter.position for letter in letters])
+            await self._store_dead_letters(side)
+
+    async def _store_dead_letters(self, side: Side) -> None:
+        """Read them whatever the count says, which omits those that a killed move still holds."""
+        broker, group = side.broker, side.consumer.group
+        if isinstance(broker, Keeper) and await side.queues():
+            while letters := await broker.dead_letters(group, limit=_DEAD_LETTERS_PER_TRANSACTION):
+                rows = [self._dead_row(side, letter) for letter in letters]
+                await side.tables.store_messages(side.name, rows)
+                await broker.discard_dead(group, [letter.position for letter in letters])
 
     def _dead_row(self, side: Side, letter: DeadLetter) -> Kept:
         sample = Sample(message=letter.message)
@@ -98,6 +128,7 @@ class BacklogMove:
         topics = await self._old_topics(is_last=is_last)
         if topics is not None:
             await self._drain(old, topics, store)
+            await self._store_dead_letters(old)  # a driver dead-letters what has expired
 
     async def _old_topics(self, *, is_last: bool) -> list[str] | None:
         """Return the topics to subscribe to; None if the group has no queue for them."""
@@ -105,7 +136,10 @@ class BacklogMove:
         listed = {queue.topic for queue in await old.queues()}
         if listed == {ALL_TOPICS}:
             # One queue has all topics. Subscribing may bind them, and so undo the unbinding.
-            unbound = plan.unused_topics if is_last and not plan.retires else ()
+            if plan.empties_group:
+                return []
+            may_be_unbound = is_last or old.unbinding_keeps_messages
+            unbound = plan.unused_topics if may_be_unbound and not plan.retires else ()
             own = old.consumer.topics if old.is_declared else ()
             return [topic for topic in dict.fromkeys([*own, *plan.topics]) if topic not in unbound]
         # Where a key has one order in all topics, the other topics' messages hold it back.
@@ -183,7 +217,17 @@ class BacklogMove:
             broker.report_gaps(group, partial(write_gap, audit, RECORDED, actor=side.name))
         progress = partial(self.progress, f"storing the backlog of {side.name}")
         until = await side.database.store.now()
-        await drain(broker, group, topics, until=until, store=store, progress=progress)
+        await Drain(
+            broker=broker, group=group, topics=topics, until=until, store=store, progress=progress
+        ).run()
+
+
+def _binding_keys(side: Side) -> list[str]:
+    """Return the routing keys that a `Source` names for its exchanges; "" is for those without."""
+    exchanges = side.consumer.source.exchanges
+    if not isinstance(exchanges, Mapping):
+        return []
+    return ["", *(key for keys in exchanges.values() for key in keys)]
 
 
 def _published_at(delivery: Delivery) -> datetime | None:

@@ -1,8 +1,9 @@
 """Decide which types move from one consumer to another, and refuse a move that is not safe."""
 
+import asyncio
 from collections.abc import Collection, Mapping, Sequence
 from dataclasses import dataclass, replace
-from datetime import UTC, datetime
+from datetime import UTC, datetime, timedelta
 from typing import cast
 
 from postroom.abilities.moving import ConsumerTables, consumer_tables
@@ -12,10 +13,12 @@ from postroom.abilities.workers import SkipCount, TypeHistory
 from postroom.broker import ALL_TOPICS, Broker, Keeper, QueueStatus, Source
 from postroom.checks.takeovers import (
     GUIDE,
+    RETIRE,
     UNFINISHED,
     PastMove,
     covers,
     history_of,
+    last_record,
     moved_away,
     past_moves,
     was_shared,
@@ -28,7 +31,7 @@ from postroom.ids import every_delivery
 from postroom.message import Entry, Message, State
 from postroom.operations.changes.consumer_change import require_stopped, stored_pages
 from postroom.operations.changes.drain import group_queues
-from postroom.operations.changes.retire import own_queues_of, require_up, retired_at
+from postroom.operations.changes.retire import own_queues_of, owns_queue, require_up
 from postroom.operations.groups import queue_size
 from postroom.operations.notices import counted
 from postroom.operations.sources import Database, Sources
@@ -64,6 +67,11 @@ class Side:
         return self.consumer.errors.get(UnknownType) == "ignore"
 
     @property
+    def unbinding_keeps_messages(self) -> bool:
+        """Whether its group can be emptied after it was unbound."""
+        return self.broker is not None and self.broker.features.unbinding_keeps_messages
+
+    @property
     def pauses(self) -> Pausable:
         """Its store; all that can move consumers keep pauses."""
         return cast("Pausable", self.database.store)
@@ -77,6 +85,12 @@ class Side:
         workers = await self.database.abilities.workers()
         skips = total_skips([worker for worker in workers if worker.consumer == self.name])
         return [skip for skip in skips if skip.reason == "ignored"]
+
+    async def may_have_retried(self) -> bool:
+        """Return False if its workers' records show that they left no retries to the broker."""
+        workers = await self.database.abilities.workers()
+        own = [worker for worker in workers if worker.consumer == self.name]
+        return not own or any(worker.delays_starts for worker in own)
 
     async def queues(self) -> list[QueueStatus]:
         """Return the queues that its group has now."""
@@ -98,6 +112,8 @@ class MovePlan:
     retires: bool
     is_repeat: bool
     """Whether the move has finished before, so that only stored messages can be left."""
+    is_resumed: bool
+    """Whether it was interrupted, so that neither consumer has handled anything since."""
     earlier_move_at: datetime | None
     """Set if this move repairs a mistaken start of old code: when the types last moved."""
 
@@ -136,11 +152,31 @@ class MovePlan:
         return self.new.consumer.versions is not None and self.is_first and not is_mixed
 
     @property
-    def uses_broker(self) -> bool:
-        """False if the new consumer reads the very queue or group that the old one has read."""
+    def shares_group(self) -> bool:
+        """Whether the new consumer reads the very queue or group that the old one has read."""
         source, former = self.new.consumer.source, self.old.consumer.source
         is_same = (source.queue, source.group) == (former.queue, former.group) != (None, None)
-        return not (self.is_repeat or is_same or self.keeps_name)
+        return is_same or self.keeps_name
+
+    @property
+    def uses_broker(self) -> bool:
+        """Whether backlogs pass from one group to the other."""
+        return not (self.is_repeat or self.shares_group)
+
+    @property
+    def empties_group(self) -> bool:
+        """Whether the old group is unbound from all topics and emptied, also in a repeat.
+
+        Otherwise unbinding deletes, and the new group has all that is deleted with the old one.
+        """
+        is_own = owns_queue(self.old.consumer) and not self.shares_group
+        return self.retires and is_own and self.old.unbinding_keeps_messages
+
+    @property
+    def count_lag(self) -> timedelta:
+        """How old the counts of the two groups may be."""
+        brokers = filter(None, (self.old.broker, self.new.broker) if self.uses_broker else ())
+        return max((broker.features.count_lag for broker in brokers), default=timedelta(0))
 
     @property
     def ids_until(self) -> datetime:
@@ -261,9 +297,10 @@ async def plan_move(
         gone=set(gone),
         retires=bool(is_known and not remaining),
         is_repeat=not chosen,
+        is_resumed=is_resumed,
         earlier_move_at=await _earlier_move_at(old, new, chosen, moves),
     )
-    await _check(plan, is_resumed=is_resumed)
+    await _check(plan)
     return plan
 
 
@@ -283,7 +320,7 @@ async def _earlier_move_at(
     earlier_move_at = min(times, default=None)
     if earlier_move_at is None:
         return None
-    if (await retired_at(new.database, new.name) or NEVER) > earlier_move_at:
+    if (await last_record(new.database.store, RETIRE, new.name) or NEVER) > earlier_move_at:
         return None  # the retirement deleted the ids of the earlier move
     has_ignored = any(
         covers(types, skip.type) and skip.last_at > earlier_move_at for skip in await new.ignored()
@@ -406,7 +443,7 @@ def _nothing_to_move(old: Side, new: Side, had: Collection[str]) -> Exception:
     )
 
 
-async def _check(plan: MovePlan, *, is_resumed: bool) -> None:
+async def _check(plan: MovePlan) -> None:
     old, new = plan.old, plan.new
     if plan.keeps_name and not plan.retires:
         raise InvalidOperation(
@@ -414,19 +451,17 @@ async def _check(plan: MovePlan, *, is_resumed: bool) -> None:
             + ", ".join(sorted(plan.remaining)),
             fix="give the new consumer another name",
         )
-    backlog = 0
     for side in (old, new):
         queues = []
         if plan.uses_broker and side.broker is not None:
             side.consumer.introduce_to(side.broker)
             queues = await plan.queues(side)
-            _check_broker(plan, side, queues)
-        # A killed move's own subscription may still be listed.
-        await require_stopped(side.database, side.name, () if is_resumed else queues)
-        backlog += sum(map(queue_size, queues))
+            await _check_broker(plan, side, queues)
+        # A killed move's own subscription may still be listed; the drain waits until it has ended.
+        await require_stopped(side.database, side.name, () if plan.is_resumed else queues)
     has_group = old.broker and plan.is_first and not (old.is_declared or plan.is_local)
     needs_group = has_group and (plan.uses_broker or plan.keeps_name)
-    if needs_group and not is_resumed and not await old.queues():
+    if needs_group and not plan.is_resumed and not await old.queues():
         raise InvalidOperation(
             f"{old.name} has no group in the broker, so its backlog cannot be found",
             fix="if it had a `Source` or no broker, keep it in the code for the move, with those "
@@ -438,10 +473,10 @@ async def _check(plan: MovePlan, *, is_resumed: bool) -> None:
         _warn_of_versions(plan)
     if plan.is_first:
         await _warn_of_ignored(plan)
-        await _check_shared(plan, backlog)
+        await _check_shared(plan)
 
 
-def _check_broker(plan: MovePlan, side: Side, queues: Sequence[QueueStatus]) -> None:
+async def _check_broker(plan: MovePlan, side: Side, queues: Sequence[QueueStatus]) -> None:
     consumer = side.consumer
     if consumer.deliveries_pass_stored and (side is plan.new or not plan.retires):
         raise InvalidOperation(
@@ -454,19 +489,16 @@ def _check_broker(plan: MovePlan, side: Side, queues: Sequence[QueueStatus]) -> 
             f"consumer {side.name} has ids=every_delivery, so it cannot recognize a second copy",
             fix="keep the old queue or group with a `Source`, or drain and retire it",
         )
-    if any(
-        queue.delayed or (queue.delayed is None and consumer.mode == "broker") for queue in queues
-    ):
+    may_retry = consumer.mode == "broker" if side.is_declared else await side.may_have_retried()
+    if any(queue.delayed or (queue.delayed is None and may_retry) for queue in queues):
+        fix = "first run the old workers until those retries have ended"
+        if not side.is_declared:
+            fix += "; if it never had mode='broker', keep it in the code for the move, without "
+            fix += "handlers"
         raise InvalidOperation(
             f"messages of {side.name} may wait for a retry in the broker, and cannot be taken",
-            fix="first run the old workers until those retries have ended",
+            fix=fix,
         )
-    if not side.is_declared and any(queue.delayed is None for queue in queues):
-        text = (
-            f"if {side.name} had mode='broker', its retries that wait in the broker will be lost; "
-            "in that case, first run the old workers until those retries have ended"
-        )
-        plan.sources.warn("retries_unknown", text)
     if not isinstance(side.broker, Keeper) and (dead := sum(queue.dead for queue in queues)):
         raise InvalidOperation(
             f"group {consumer.group} has {counted(dead, 'dead letter')} that cannot be taken",
@@ -552,7 +584,7 @@ async def _warn_of_ignored(plan: MovePlan) -> None:
         plan.sources.warn("messages_ignored", text)
 
 
-async def _check_shared(plan: MovePlan, backlog: int) -> None:
+async def _check_shared(plan: MovePlan) -> None:
     """Two inboxes, or two sets of versions, can be joined only at the same position."""
     old, new = plan.old, plan.new
     shared = {
@@ -567,13 +599,19 @@ async def _check_shared(plan: MovePlan, backlog: int) -> None:
         isinstance(side.consumer.versions, ParkGaps) for side in (old, new)
     )
     shares_versions = plan.keeps_own_versions or splits_gaps
-    for side in (old, new) if shared or shares_versions else ():
+    if not (shared or shares_versions):
+        return
+    backlog = await _queued(plan)
+    for side in (old, new):
         async for page in stored_pages(side.database, side.name, handled=False):
             backlog += sum(
                 plan.moving_type(row.message) in shared or (shares_versions and _has_position(row))
                 for row in page
             )
-    if backlog and (shared or shares_versions):
+    if not backlog and plan.count_lag:
+        await asyncio.sleep(plan.count_lag.total_seconds())
+        backlog = await _queued(plan)
+    if backlog:
         cause = "both have versions"
         if shared:
             cause = f"both have handled {', '.join(sorted(shared))}"
@@ -583,6 +621,11 @@ async def _check_shared(plan: MovePlan, backlog: int) -> None:
             fix="pause the producers' route, let the old workers finish, replay or discard dead "
             f"letters of that type, and stop them again (see {GUIDE})",
         )
+
+
+async def _queued(plan: MovePlan) -> int:
+    sides = (plan.old, plan.new) if plan.uses_broker else ()
+    return sum([queue_size(queue) for side in sides for queue in await plan.queues(side)])
 
 
 def _has_position(row: Entry) -> bool:

@@ -6,7 +6,7 @@ from typing import Literal
 
 from postroom._internal.arguments import check_arguments
 from postroom._internal.redact import redacted
-from postroom.checks.takeovers import UNFINISHED
+from postroom.checks.takeovers import START_ANEW, UNFINISHED, WAITS, consumer_detail
 from postroom.errors import ConsumerNotFound, InvalidOperation, StoreUnavailable
 from postroom.operations.changes.execute import announce, checked_actor, one_line
 from postroom.operations.changes.schedules import cover_pause, find_schedule
@@ -76,11 +76,19 @@ async def change_pause(
         warnings = await _warnings(sources, database, route)
     elif current := (await database.abilities.pauses()).get(route):
         warnings = await _resume_warnings(sources, current, consumer, task)
+        await _end_wait(database, current, actor)
     change = store.pause if action == "pause" else store.resume
     if changed := await change(route, actor=actor, reason=reason):
         announce(sources, action, 1)
     pause = (await database.abilities.pauses()).get(route)
     return PauseResult(route=route, changed=changed, pause=pause, warnings=tuple(warnings))
+
+
+async def _end_wait(database: Database, pause: Pause, actor: str) -> None:
+    """Record that a waiting consumer starts without a move; a worker would else pause it again."""
+    if pause.reason.startswith(WAITS) and (consumer := consumer_of(pause.route)):
+        audit = database.abilities.require_audit_writer()
+        await audit.record(START_ANEW, actor=actor, detail=consumer_detail(consumer), count=1)
 
 
 async def _resume_warnings(

@@ -3,22 +3,35 @@
 The brokers come first, because only the database shows that a group is this application's.
 """
 
-import json
 from collections import Counter
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, replace
-from datetime import datetime
 from typing import cast
 
-from postroom.abilities.audit_reader import AuditReader
+from postroom._internal.clock import span
 from postroom.abilities.gap_log import CLEARED, GapLog, open_gaps, write_gap
 from postroom.abilities.moving import consumer_tables
 from postroom.abilities.tasks import ScheduleRecord
 from postroom.abilities.type_history import type_histories
 from postroom.broker import Broker, Builder, Keeper, QueueStatus
-from postroom.checks.takeovers import GUIDE, moved_away, past_moves, unfinished_takeovers
+from postroom.checks.takeovers import (
+    GUIDE,
+    RETIRE,
+    PastMove,
+    consumer_detail,
+    last_record,
+    moved_away,
+    past_moves,
+    unfinished_takeovers,
+)
 from postroom.consumer import Consumer
-from postroom.errors import ConsumerNotFound, InvalidOperation, SchemaMismatch, StoreUnavailable
+from postroom.errors import (
+    BrokerUnavailable,
+    ConsumerNotFound,
+    InvalidOperation,
+    SchemaMismatch,
+    StoreUnavailable,
+)
 from postroom.operations.changes.consumer_change import (
     ConsumerChangeResult,
     Progress,
@@ -28,14 +41,13 @@ from postroom.operations.changes.consumer_change import (
 from postroom.operations.changes.drain import group_queues
 from postroom.operations.changes.execute import announce
 from postroom.operations.groups import introduce, queue_size
+from postroom.operations.notices import counted
 from postroom.operations.selection import known_consumers
 from postroom.operations.sources import Database, Sources
 from postroom.route import task_name
 from postroom.settings import suggestion
 from postroom.store import consumer_of, inbox_route, periodic_task_of
 
-RETIRE = "retire"
-"""The action of the audit record."""
 _IDS_PER_TRANSACTION = 5000
 
 
@@ -50,6 +62,8 @@ class Retirement:
     """By broker and group."""
     consumer: Consumer | None
     """Its declaration, if there is one, which tells what other teams own."""
+    is_empty: bool = False
+    """Whether a move has emptied the groups, so that a deleted message is a loss."""
 
     async def count(self) -> ConsumerChangeResult:
         """Return what it would delete."""
@@ -72,10 +86,17 @@ class Retirement:
         counts = await self.count()
         store = consumer_tables(self.database.store)
         stored = sum(counts.stored.values())
-        detail = _detail(self.name)
+        detail = consumer_detail(self.name)
         audit = self.database.abilities.require_audit_writer()
         await audit.record(RETIRE, actor=actor, detail=detail, count=stored + counts.queued)
-        await self._drop_groups()
+        dropped = await self._drop_groups()
+        if dropped and self.is_empty:
+            raise BrokerUnavailable(
+                f"{counted(dropped, 'message')} reached the group of {self.name} just before it "
+                "was deleted, and may be lost: run this again, and then `postroom reconcile "
+                "--repair` with each producer's application"
+            )
+        counts = replace(counts, queued=max(counts.queued, dropped))
         deleted = 0
         async for page in stored_pages(self.database, self.name, handled=True):
             await store.delete_rows([row.seq for row in page])
@@ -89,15 +110,17 @@ class Retirement:
         announce(self.sources, RETIRE, stored + counts.queued)
         return replace(counts, warnings=self.sources.notices)
 
-    async def _drop_groups(self) -> None:
+    async def _drop_groups(self) -> int:
+        dropped = 0
         for broker_name, group in self.queues:
             broker = self.sources.postroom.brokers[broker_name]
             try:
-                await cast("Keeper", broker).drop_group(group)
+                dropped += await cast("Keeper", broker).drop_group(group)
             except InvalidOperation:
                 # A driver refuses to delete what another team owns, which the plan has noted.
-                if _owns_queue(self.consumer):
+                if owns_queue(self.consumer):
                     raise
+        return dropped
 
     async def _delete_records(self, actor: str) -> None:
         abilities, name = self.database.abilities, self.name
@@ -138,26 +161,18 @@ async def plan_retirement(sources: Sources, name: str, *, force: bool) -> Retire
     queues = await own_queues_of(sources, name, database)
     await require_stopped(database, name, [queue for own in queues.values() for queue in own])
     if not force:
-        await _require_none_to_move(database, name)
+        await _require_no_takeover(sources, name)
+        await _require_none_to_move(sources, name, queues)
+    for broker, group in queues:
+        if lag := sources.postroom.brokers[broker].features.count_lag:
+            text = f"the count of group {group} omits what has reached it in the last {span(lag)}"
+            sources.warn("approximate_count", text)
     for route in sources.postroom.routes:
         if name in route.consumers:
             text = f"route {route.name} still names {name}, so producers store new messages for it"
             sources.warn("still_declared", text)
     if name in sources.homes:
-        text = (
-            f"the code still has {name}; if it starts again, it handles all that a broker has "
-            "kept a second time"
-        )
-        sources.warn("still_declared", text)
-    others = [consumer for consumer in sources.consumers if consumer.name != name]
-    stores = [home.store for home in sources.databases]
-    for takeover in await unfinished_takeovers(stores, others, sources.application):
-        if takeover.old == name:
-            text = (
-                f"{takeover.new} has handlers for types of {name}; unless it should handle them "
-                f"anew, run `postroom {' '.join(takeover.command)}` instead (see {GUIDE})"
-            )
-            sources.warn("not_moved", text)
+        sources.warn("still_declared", f"the code still has {name}; remove it before it starts")
     declared = next((consumer for consumer in sources.consumers if consumer.name == name), None)
     return Retirement(sources, name, database, queues, declared)
 
@@ -169,18 +184,43 @@ def require_up(sources: Sources) -> None:
             raise StoreUnavailable(notice.message)
 
 
-async def _require_none_to_move(database: Database, name: str) -> None:
-    """An old producer may have stored messages after their handler moved to another consumer."""
+async def _require_no_takeover(sources: Sources, name: str) -> None:
+    """Refuse to delete the ids and messages of a handler that another consumer has now."""
+    others = [consumer for consumer in sources.consumers if consumer.name != name]
+    stores = [home.store for home in sources.databases]
+    for takeover in await unfinished_takeovers(stores, others, sources.application):
+        if takeover.old == name:
+            raise InvalidOperation(
+                f"{takeover.new} has handlers for types of {name}, and needs its ids and messages",
+                fix=f"run `postroom {' '.join(takeover.command)}` instead, or delete them with "
+                f"--force (see {GUIDE})",
+            )
+
+
+async def _require_none_to_move(
+    sources: Sources, name: str, queues: Mapping[tuple[str, str], Sequence[QueueStatus]]
+) -> None:
+    """Refuse to delete messages that a move has left behind."""
+    database = sources.inbox(name)
     gone = moved_away(await past_moves(database.store), name, {})
+
+    def refusal(move: PastMove) -> InvalidOperation:
+        return InvalidOperation(
+            f"{name} has messages whose handler has moved to {move.new}",
+            fix=f"run `postroom move {name} {move.new}` again, or delete them with --force",
+        )
+
     if not gone:
         return
     async for page in stored_pages(database, name, handled=False):
-        for row in page:
+        for row in page:  # an old producer may have stored it after the move
             if move := gone.get(row.message.type):
-                raise InvalidOperation(
-                    f"{name} has stored messages whose handler has moved to {move.new}",
-                    fix=f"run `postroom move {name} {move.new}` again, or delete them with --force",
-                )
+                raise refusal(move)
+    for (broker, _), own in queues.items():
+        was_emptied = sources.postroom.brokers[broker].features.unbinding_keeps_messages
+        for move in gone.values():
+            if move.retires and was_emptied and any(queue_size(q) + q.dead for q in own):
+                raise refusal(move)
 
 
 async def _require_known(database: Database, name: str) -> None:
@@ -190,27 +230,13 @@ async def _require_known(database: Database, name: str) -> None:
     known |= set(filter(None, map(consumer_of, await abilities.pauses())))
     if name in known or await scheduled_tasks(database, name):
         return
-    if await retired_at(database, name):
+    if await last_record(database.store, RETIRE, name):
         return
     raise ConsumerNotFound(
         f"{database.title} has no consumer {name!r:.80}, so a group of that name may be another "
         f"service's{f' ({suggestion(name, sorted(known))})' if known else ''}",
         fix="use the application that had it; if its database is gone, pass force=True",
     )
-
-
-async def retired_at(database: Database, name: str) -> datetime | None:
-    """Return when the consumer was last retired, if the audit log shows that."""
-    times = [
-        record.at
-        async for record in AuditReader(database.store).new_records()
-        if record.action == RETIRE and record.detail == _detail(name)
-    ]
-    return max(times, default=None)
-
-
-def _detail(name: str) -> str:
-    return json.dumps({"consumer": name}, ensure_ascii=False)
 
 
 async def own_queues_of(
@@ -229,7 +255,7 @@ async def own_queues_of(
             continue
         if reader := _other_reader(sources, broker_name, broker, group):
             sources.note("not_deleted", f"group {group} stays, because {reader} reads it")
-        elif _owns_queue(sources.receiver(broker_name, group)):
+        elif owns_queue(sources.receiver(broker_name, group)):
             queues[broker_name, group] = listed
         else:
             sources.note("not_deleted", f"what the `Source` of {name} names stays; tell its owner")
@@ -254,7 +280,8 @@ def _groups(sources: Sources, name: str) -> list[str]:
     return [name] if outbox is None else [f"{name}@{outbox}", name]
 
 
-def _owns_queue(consumer: Consumer | None) -> bool:
+def owns_queue(consumer: Consumer | None) -> bool:
+    """Return False if the consumer's `Source` names what another team may own."""
     return consumer is None or not consumer.source.other_than("exchanges", "start")
 
 

@@ -55,7 +55,7 @@ class Account:
         self._first_arrived: int | None = None
         self._takeovers: Sequence[Takeover] | None = None
         self._by_former: Counter[str] = Counter()
-        """By a former consumer of its types: the absent messages that it has handled."""
+        """By a former consumer of its types: the messages that it has handled."""
         self._kind_of = lru_cache(maxsize=4096)(self._classify)
 
     def _classify(self, route_name: str, topic: str, kind: str) -> str:
@@ -88,14 +88,14 @@ class Account:
         if expected and self._inbox is not None and not self._home.down:
             with self._sources.tolerating(self._home):
                 absent = await self._inbox.unmarked(self.name, [row.id for row in expected])
-                await self._count_handled_by_former([row for row in expected if row.id in absent])
-                self._sort(expected, absent)
+                handled = await self._handled_by_former([r for r in expected if r.id in absent])
+                self._sort(expected, set(absent) - handled)
                 return
         self._unknown[_DOWN] += len(expected)
 
-    async def _count_handled_by_former(self, rows: Sequence[SentRow]) -> None:
-        """Count them for a warning; they stay missing, as a repair also backfills a new handler."""
-        sources = self._sources
+    async def _handled_by_former(self, rows: Sequence[SentRow]) -> set[str]:
+        """Return the ids that took effect before their handler passed to this consumer."""
+        sources, handled = self._sources, set[str]()
         if rows and self._takeovers is None:
             stores = [home.store for home in sources.databases if not home.down]
             self._takeovers = await unfinished_takeovers(
@@ -108,8 +108,10 @@ class Account:
             for history in takeover.types:
                 ids = [row.id for row in rows if covers([history.type], row.type)]
                 times = await store.consumer_tables().handled_times(takeover.old, ids)
-                until = history.ids_until_at
-                self._by_former[takeover.old] += sum(at <= until for at in times.values())
+                own = {row_id for row_id, at in times.items() if at <= history.ids_until_at}
+                self._by_former[takeover.old] += len(own)
+                handled |= own
+        return handled
 
     async def note_left_out(self, rows: Sequence[SentRow]) -> None:
         """Messages outside the selection can be the broker's backlog."""
@@ -156,9 +158,9 @@ class Account:
         for former, count in (+self._by_former).items():
             self._warn(
                 "not_moved",
-                f"{former} has handled {counted(count, 'message')} of its types, and a repair "
-                f"handles them again; if the handler has moved, first run `postroom move {former} "
-                f"{self.name}`",
+                f"{former} has handled {counted(count, 'message')} of its types, which a repair "
+                f"skips; run `postroom move {former} {self.name}` or, to handle them anew, "
+                f"`postroom retire {former} --force`, or resume {self.name} when it waits",
             )
         if early := self.candidates.count_before(self._first_arrived or 2**63 - 1):
             self._warn(

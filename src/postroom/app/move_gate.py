@@ -1,0 +1,117 @@
+"""Keep a consumer from starting while its start would repeat or lose effects.
+
+It records a pause, which `postroom move` or `postroom resume` ends. Unlike a paused consumer, a
+waiting one sends no heartbeat, so it does not block the move, and the workers' records still show
+the handlers from before the deployment.
+"""
+
+import asyncio
+from collections.abc import Sequence
+from contextlib import suppress
+from datetime import datetime, timedelta
+from typing import Literal
+
+from postroom import events
+from postroom._observers import Observers
+from postroom.abilities.optional import Abilities
+from postroom.broker import Broker
+from postroom.checks.takeovers import awaited_move, moved_handlers
+from postroom.consumer import Consumer
+from postroom.errors import StoreError, StoreUnavailable
+from postroom.relay.pauses import PauseState
+from postroom.store import MAX_PAUSE_REASON, Pause, Store, inbox_route
+
+_POLL = timedelta(seconds=1)
+_ACTOR = "postroom"
+
+
+class MoveGate:
+    """The check before one start of a consumer."""
+
+    def __init__(
+        self,
+        consumer: Consumer,
+        broker: Broker | None,
+        others: Sequence[Consumer],
+        application: Sequence[Consumer],
+    ) -> None:
+        """`others` run in this process, and `application` has all consumers of the user's code."""
+        self._consumer = consumer
+        self._broker = broker
+        self._others = others
+        self._application = application
+        self._route = inbox_route(consumer.name)
+        self._observers = Observers(consumer.observers)
+        self._pause = PauseState(self._route, self._observers)
+        self._waiting_since: datetime | None = None
+        self._is_reported = self._is_unavailable = False
+
+    async def wait(self) -> Literal[True]:
+        """Return when the consumer may start."""
+        name, store = self._consumer.name, self._consumer.store
+        try:
+            while isinstance(store, Store) and not await self._may_start(store):  # noqa: ASYNC110
+                await asyncio.sleep(_POLL.total_seconds())
+        except asyncio.CancelledError:
+            if self._is_reported:
+                self._observers.emit(events.ConsumerStopped(consumer=name))
+            raise
+        self._pause.update(())
+        return True
+
+    async def _may_start(self, store: Store) -> bool:
+        name = self._consumer.name
+        try:
+            may_start = await self._check(store)
+        except StoreUnavailable as error:
+            self._report(events.ConsumerPaused(consumer=name, error=error.reason, delay=_POLL))
+            self._is_unavailable = True
+            return False
+        except StoreError:  # the mode `broker` needs no grants, and then has no records either
+            may_start = self._waiting_since is None
+        if self._is_unavailable:
+            self._is_unavailable = False
+            self._report(events.ConsumerResumed(consumer=name))
+        return may_start
+
+    async def _check(self, store: Store) -> bool:
+        abilities, consumer = Abilities(store), self._consumer
+        if abilities.pausable is None:
+            return True
+        if self._waiting_since is not None and self._route in await abilities.pauses():
+            return False
+        if old_code := await moved_handlers(store, consumer):
+            reason: str | None = f"{old_code.problem}; {old_code.fix}"
+        else:
+            reason = await awaited_move(
+                store,
+                consumer,
+                self._broker,
+                known=[*self._others, consumer],
+                application=self._application,
+                waiting_since=self._waiting_since,
+            )
+        if reason is None:
+            return True
+        now = await store.now()
+        reason = reason.encode()[:MAX_PAUSE_REASON].decode(errors="ignore")
+        with suppress(StoreError):  # it waits even so, and tries again
+            await abilities.pausable.pause(self._route, actor=_ACTOR, reason=reason)
+            if old_code:
+                return True  # it starts paused; its heartbeat tells a later move that it has run
+        if self._waiting_since is None:
+            self._waiting_since = now
+            # As for a consumer that starts paused, so that the process becomes ready.
+            self._report(events.Subscribed(consumer=consumer.name))
+            self._pause.update([Pause(route=self._route, since=now, actor=_ACTOR, reason=reason)])
+        return False
+
+    def _report(self, event: events.Event) -> None:
+        """Emit it after `ConsumerStarted`, which lists the consumer in `Health`."""
+        if not self._is_reported:
+            self._is_reported = True
+            consumer = self._consumer
+            self._observers.emit(
+                events.ConsumerStarted(consumer=consumer.name, topics=consumer.topics)
+            )
+        self._observers.emit(event)
