@@ -61,6 +61,6 @@ async def fill(database):
     (dead,) = await store.find(Query(states=[State.DEAD]), limit=1)
     audit = {
         record.action: json.loads(record.detail.replace(result.attempt.worker, "WORKER"))
-        for record in await shop.app.desk.audit()
+        for record in await shop.app.store.audit(limit=100)
     }
     return {"messages": await data.stored_messages(store), "error": dead.error, "audit": audit}

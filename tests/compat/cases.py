@@ -3,7 +3,7 @@
 import pytest
 
 from tests.compat.databases import SQLITE, flavor_of, migrated
-from tests.compat.recordings import assert_compatible, differences, load
+from tests.compat.recordings import LAST_RELEASE, assert_compatible, differences, load
 from tests.support.servers import mysql_servers, needed, postgresql_servers
 
 POSTGRESQL = needed(postgresql_servers(), "PostgreSQL")
@@ -15,9 +15,9 @@ each_database = pytest.mark.parametrize(
 )
 
 
-async def assert_written_as_released(release, subject, server, fill):
-    """Two releases share the rows during a rolling upgrade, so both must write the same forms."""
-    released = load(release / f"{flavor_of(server)}-{subject}.json")
+async def assert_written_as_released(subject, server, fill):
+    """The last release reads these rows during a rolling upgrade, so they keep its forms."""
+    released = load(LAST_RELEASE / f"{flavor_of(server)}-{subject}.json")
     assert released
     assert all(released.values())
 

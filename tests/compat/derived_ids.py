@@ -32,8 +32,8 @@ async def _handle_twice(options):
         await reprocess.apply(actor="Zoë")
         await data.consume_until(billing)
 
-        (cause,) = await app.desk.find(Query(route="inbox:billing"))
-        ids = [entry.message.id for entry in await app.desk.find(Query(route="default"))]
+        (cause,) = await data.find(app.store, Query(route="inbox:billing"))
+        ids = [entry.message.id for entry in await data.find(app.store, Query(route="default"))]
     assert len(ids) == 8
     return {"ids": ids[:4], "reprocessed": ids[4:], "headers": dict(cause.message.headers)}
 

@@ -51,7 +51,10 @@ async def fill(database):
         "report": reports["audit"],
         # `cancel` waits until each worker's hash equals the one that it computes itself.
         "confirmation": reports["billing"]["cancellations"],
-        "audit": [[record.action, json.loads(record.detail)] for record in await app.desk.audit()],
+        "audit": [
+            [record.action, json.loads(record.detail)]
+            for record in await app.store.audit(limit=100)
+        ],
     }
     if database.flavor == "sqlite":
         return rows | {"files": running.read_files(database)}

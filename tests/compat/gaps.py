@@ -40,6 +40,6 @@ async def fill(database):
     return {
         "audit": [
             [record.action, record.actor, record.count, json.loads(record.detail)]
-            for record in await app.desk.audit()
+            for record in await app.store.audit(limit=100)
         ]
     }

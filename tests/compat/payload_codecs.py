@@ -108,7 +108,7 @@ async def _derived_ids(by_name):
         billing.on(data.TYPE)(put_follow_ups)
         data.keep(app.store, database.begin, "billing", data.message("cause"))
         await data.consume_until(billing)
-        return [entry.message.id for entry in await app.desk.find(Query(route="default"))]
+        return [entry.message.id for entry in await data.find(app.store, Query(route="default"))]
 
 
 async def record():

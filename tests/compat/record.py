@@ -3,14 +3,15 @@
     python tests/support/servers.py python -m tests.compat.record COMMIT NAME [PART ...]
 
 Writes tests/compat/releases/NAME. Needs git, pg_dump and all test servers.
+The part `manual` copies programs from the release's pages; all other parts record stored data.
 
 These formats are frozen beside the schemas, each since the release that first wrote it:
 
 - 0.1.0: the embedded broker's file; wire headers and topology of RabbitMQ, Kafka, NATS and Redis.
 - 0.2.0: partition layouts; Service Bus messages and topology.
 - 0.3.0: archive files; SQS and SNS messages and topology; reserved rows; what `erase` leaves;
-  queued Celery and Django tasks; queued and received webhooks. A prune's audit record starts with a
-  sentence, because 0.3 parses it.
+  queued Celery and Django tasks; queued and received webhooks. A prune's audit record is only a
+  sentence; later releases add JSON.
 - 0.4.0: the types, arguments and headers of task calls, failure hooks and ticks; schedules and the
   ids of ticks; claims; positions; server records; derived ids; the headers `postroom-sensitive` and
   `postroom-reprocess`; the inbox rows of a webhook's id and first body.
@@ -25,13 +26,15 @@ These formats are frozen beside the schemas, each since the release that first w
   until a replay; a heartbeat's cancellations, rate, bottleneck and standby.
 - 0.7.0: the audit records `gap` and `clear-gap`, the names of their logs, a group's checkpoint on
   NATS and its note on Redis; a heartbeat's skip counts, effects and counts of rules.
+- 0.8.0: chain headers, with `x-postroom-chain`; the audit records `move` and `retire`, the pauses
+  of an unfinished move, and the header `postroom-moved-from`; a heartbeat's history of types and
+  its pausing messages; AsyncAPI documents.
 
 SQL Server is recorded without rows, and Service Bus and SQS on stand-ins. Erasures, webhooks,
 cancelled calls, typed arguments, paused tasks, the results of rules, placeholder ids, the audit
 records of gaps, skip counts, and the tasks of Celery and Django are recorded only on SQLite. Avro
 is recorded with a stand-in for the schema registry. Broker fields are not recorded on SNS or on
-standard SQS queues. No recording covers default values, exit codes, the environment variables with
-brokers' credentials, or retries that are pending inside RabbitMQ, NATS or Redis.
+standard SQS queues. No recording covers retries that are pending inside RabbitMQ, NATS or Redis.
 """
 
 import argparse
@@ -54,7 +57,9 @@ from tests.compat import (
     broker_gaps,
     cancellations,
     celery_tasks,
+    chains,
     claims,
+    contracts,
     data,
     databases,
     debounces,
@@ -64,14 +69,17 @@ from tests.compat import (
     erasure,
     gaps,
     identities,
+    moves,
     partitions,
     payload_codecs,
     positions,
+    programs,
     reserved_rows,
     running,
     sensitive,
     server_records,
     skips,
+    stalls,
     task_calls,
     task_pauses,
     ticks,
@@ -147,6 +155,7 @@ async def tasks(_tree):
 
 async def attempts(_tree):
     files = await _fill_each("running", running.fill, database_servers())
+    files |= await _fill_each("pausing", stalls.fill, database_servers())
     files |= await _fill_each("cancellations", cancellations.fill, [SQLITE])
     fill = durable_cancellations.fill
     return files | await _fill_each("durable-cancellations", fill, database_servers())
@@ -160,6 +169,7 @@ async def formats(_tree):
 
 async def puts(_tree):
     files = await _fill_each("claims", claims.fill, database_servers())
+    files |= await _fill_each("chains", chains.fill, database_servers())
     files |= await _fill_each("debounces", debounces.fill, database_servers())
     return files | await _fill_each("sensitive", sensitive.fill, database_servers())
 
@@ -235,6 +245,18 @@ async def losses(_tree):
     return files | {"broker-gaps.json": kept}
 
 
+async def changes(_tree):
+    return await _fill_each("moves", moves.fill, database_servers())
+
+
+def contract(tree):
+    return {"asyncapi.json": contracts.record(Path(mkdtemp(dir=tree)))}
+
+
+def manual(tree):
+    return programs.record(tree)
+
+
 PARTS = {
     part.__name__: part
     for part in (
@@ -254,6 +276,9 @@ PARTS = {
         brokers,
         neighbours,
         losses,
+        changes,
+        contract,
+        manual,
     )
 }
 
@@ -278,8 +303,8 @@ def without_paths(text, tree):
 
 
 def write(folder, files, tree):
-    folder.mkdir(parents=True, exist_ok=True)
     for name, content in files.items():
+        (folder / name).parent.mkdir(parents=True, exist_ok=True)
         text = content if isinstance(content, str) else to_json(content, 4) + "\n"
         (folder / name).write_text(without_paths(text, tree), "utf-8")
 

@@ -108,7 +108,7 @@ async def filled(database):
 def read_rows(database):
     rows = database.read_rows(_QUERIES)
     for record in rows["audit log"]:
-        # Release 0.3.0 wrote only the sentence of a prune, so its JSON is a key of its own.
+        # The JSON of a prune is parsed, because a release may add members.
         sentence, start, rest = record["detail"].partition(' {"sent_before":')
         if start:
             record |= {"detail": sentence, "cutoffs": json.loads(start + rest)}

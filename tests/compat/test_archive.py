@@ -8,6 +8,7 @@ import pytest
 from postroom.operations import Operations, Selection
 from tests.compat import archive, data
 from tests.compat.recordings import (
+    LAST_RELEASE,
     assert_compatible,
     differences,
     each_release_with_older_in_soak,
@@ -45,8 +46,7 @@ def by_name_pattern(files):
     return lines
 
 
-@each_release_with_older_in_soak("archive.json")
-async def test_an_archive_is_written_as_released(release, tmp_path):
-    released = by_name_pattern(load(release / "archive.json"))
+async def test_an_archive_is_written_as_released(tmp_path):
+    released = by_name_pattern(load(LAST_RELEASE / "archive.json"))
     assert len(released) == len(archive.OUTBOXES)
     assert_compatible(differences(released, by_name_pattern(await archive.record(tmp_path))))

@@ -11,12 +11,12 @@ from tests.compat.recordings import each_release_with_older_in_soak
 
 # The fields are a header, whose column test_data.py checks on each database.
 pytestmark = [
-    each_release_with_older_in_soak("sqlite-fields.sql"),
     each_database,
     pytest.mark.soak_except("sqlite"),
 ]
 
 
+@each_release_with_older_in_soak("sqlite-fields.sql")
 async def test_released_fields_reach_the_broker_and_the_handler(release, server):
     handled = []
     async with (
@@ -34,5 +34,5 @@ async def test_released_fields_reach_the_broker_and_the_handler(release, server)
         assert {message.id: message.broker_fields for message in messages} == broker_fields.FIELDS
 
 
-async def test_fields_are_stored_as_released(release, server):
-    await assert_written_as_released(release, "fields", server, broker_fields.fill)
+async def test_fields_are_stored_as_released(server):
+    await assert_written_as_released("fields", server, broker_fields.fill)

@@ -11,9 +11,8 @@ from tests.compat.databases import SQLITE
 from tests.compat.recordings import each_release_with_older_in_soak
 from tests.support.waiting import until
 
-pytestmark = each_release_with_older_in_soak("sqlite-cancellations.sql")
 
-
+@each_release_with_older_in_soak("sqlite-cancellations.sql")
 async def test_a_released_cancellation_runs_its_hook_and_guards_the_replay(release):
     async with databases.restored(release, "cancellations", SQLITE, now=HOOK_DUE_AT) as database:
         # This application declares no task, so only the stored error tells it of the hook.
@@ -32,5 +31,5 @@ async def test_a_released_cancellation_runs_its_hook_and_guards_the_replay(relea
     assert shop.calls[1:] == [("export", 7)]
 
 
-async def test_a_cancellation_is_stored_as_released(release):
-    await assert_written_as_released(release, "cancellations", SQLITE, cancellations.fill)
+async def test_a_cancellation_is_stored_as_released():
+    await assert_written_as_released("cancellations", SQLITE, cancellations.fill)

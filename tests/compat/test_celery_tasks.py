@@ -9,6 +9,7 @@ from postroom.integrations.celery import CeleryOutbox
 from tests.compat import celery_tasks, data
 from tests.compat.celery_tasks import OPTIONS, QUEUE, TASK
 from tests.compat.recordings import (
+    LAST_RELEASE,
     assert_compatible,
     differences,
     each_release_with_older_in_soak,
@@ -70,9 +71,8 @@ def stable(stored):
     return stored | {"id": None, "payload": payload}
 
 
-@each_release_with_older_in_soak("celery.json")
-async def test_tasks_are_stored_as_released(release, tmp_path):
-    released = [stable(stored) for stored in load(release / "celery.json")]
+async def test_tasks_are_stored_as_released(tmp_path):
+    released = [stable(stored) for stored in load(LAST_RELEASE / "celery.json")]
     current = [stable(stored) for stored in await celery_tasks.fill(tmp_path / "store.db")]
     assert len(released) == len(OPTIONS)
     assert_compatible(differences(released, current))

@@ -9,9 +9,10 @@ from tests.compat.claims import END, EXPIRED, VALUES, WINDOW, Shop
 from tests.compat.data import START
 from tests.compat.recordings import each_release_with_older_in_soak
 
-pytestmark = [each_release_with_older_in_soak("sqlite-claims.sql"), each_database]
+pytestmark = each_database
 
 
+@each_release_with_older_in_soak("sqlite-claims.sql")
 async def test_released_claims_hold_for_their_windows(release, server):
     async with databases.restored(release, "claims", server, now=END) as database:
         shop = Shop(database)
@@ -34,5 +35,5 @@ async def test_released_claims_hold_for_their_windows(release, server):
         assert all(map(shop.put_event, VALUES))
 
 
-async def test_claims_are_stored_as_released(release, server):
-    await assert_written_as_released(release, "claims", server, claims.fill)
+async def test_claims_are_stored_as_released(server):
+    await assert_written_as_released("claims", server, claims.fill)

@@ -9,10 +9,11 @@ from tests.compat.data import START
 from tests.compat.debounces import DUE_AT, Shop
 from tests.compat.recordings import each_release_with_older_in_soak
 
-pytestmark = [each_release_with_older_in_soak("sqlite-debounces.sql"), each_database]
+pytestmark = each_database
 
 
 @pytest.mark.soak_except("sqlite")  # the next test checks the form on each database
+@each_release_with_older_in_soak("sqlite-debounces.sql")
 async def test_released_debounces_merge_puts_until_their_calls_start(release, server):
     async with databases.restored(release, "debounces", server, now=START) as database:
         shop = Shop(database)
@@ -25,5 +26,5 @@ async def test_released_debounces_merge_puts_until_their_calls_start(release, se
         assert all(shop.defer(value, edit=3) for value in VALUES)
 
 
-async def test_debounces_are_stored_as_released(release, server):
-    await assert_written_as_released(release, "debounces", server, debounces.fill)
+async def test_debounces_are_stored_as_released(server):
+    await assert_written_as_released("debounces", server, debounces.fill)

@@ -13,12 +13,12 @@ from tests.support.waiting import until
 
 # SQLite has files, and test_running.py checks the columns of the other databases.
 pytestmark = [
-    each_release_with_older_in_soak("sqlite-durable-cancellations.sql"),
     each_database,
     pytest.mark.soak_except("sqlite"),
 ]
 
 
+@each_release_with_older_in_soak("sqlite-durable-cancellations.sql")
 async def test_a_released_cancellation_lasts_until_the_replay(release, server):
     handled = []
     async with databases.restored(release, "durable-cancellations", server, now=START) as database:
@@ -41,6 +41,6 @@ async def test_a_released_cancellation_lasts_until_the_replay(release, server):
     assert [message.id for message in handled] == [CANCELLED.id]
 
 
-async def test_cancellations_and_heartbeats_are_stored_as_released(release, server):
+async def test_cancellations_and_heartbeats_are_stored_as_released(server):
     fill = durable_cancellations.fill
-    await assert_written_as_released(release, "durable-cancellations", server, fill)
+    await assert_written_as_released("durable-cancellations", server, fill)

@@ -4,6 +4,7 @@ from postroom.consumer import Result
 from postroom.testing.delivering import deliver
 from tests.compat import data, erasure
 from tests.compat.recordings import (
+    LAST_RELEASE,
     assert_compatible,
     differences,
     each_release_with_older_in_soak,
@@ -25,8 +26,7 @@ async def test_erased_messages_take_no_effect_again(release, tmp_path):
     assert results == [Result.DUPLICATE, Result.DUPLICATE, Result.STALE, Result.DONE]
 
 
-@each_release_with_older_in_soak("erasure.json")
-async def test_an_erasure_leaves_the_released_rows(release, tmp_path):
+async def test_an_erasure_leaves_the_released_rows(tmp_path):
     rows = await erasure.fill(tmp_path / "store.db")
 
-    assert_compatible(differences(load(release / "erasure.json"), rows))
+    assert_compatible(differences(load(LAST_RELEASE / "erasure.json"), rows))

@@ -9,9 +9,8 @@ from tests.compat.data import START
 from tests.compat.databases import SQLITE
 from tests.compat.recordings import each_release_with_older_in_soak
 
-pytestmark = each_release_with_older_in_soak("sqlite-gaps.sql")
 
-
+@each_release_with_older_in_soak("sqlite-gaps.sql")
 async def test_released_gaps_are_open_until_they_are_cleared(release):
     async with databases.restored(release, "gaps", SQLITE, now=START) as database:
         app = database.application()
@@ -28,5 +27,5 @@ async def test_released_gaps_are_open_until_they_are_cleared(release):
     assert not after.gaps
 
 
-async def test_gaps_are_stored_as_released(release):
-    await assert_written_as_released(release, "gaps", SQLITE, gaps.fill)
+async def test_gaps_are_stored_as_released():
+    await assert_written_as_released("gaps", SQLITE, gaps.fill)

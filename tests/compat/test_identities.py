@@ -8,9 +8,8 @@ from tests.compat.data import START
 from tests.compat.databases import SQLITE
 from tests.compat.recordings import each_release_with_older_in_soak
 
-pytestmark = each_release_with_older_in_soak("sqlite-identities.sql")
 
-
+@each_release_with_older_in_soak("sqlite-identities.sql")
 async def test_what_a_release_has_handled_is_a_duplicate(release):
     async with databases.restored(release, "identities", SQLITE, now=START) as database:
         stored = await data.entries(database.store)
@@ -19,6 +18,7 @@ async def test_what_a_release_has_handled_is_a_duplicate(release):
         assert await data.entries(database.store) == stored
 
 
+@each_release_with_older_in_soak("sqlite-identities.sql")
 async def test_released_copies_without_an_id_take_effect_once_after_the_fix(release):
     handled = []
     async with databases.restored(release, "identities", SQLITE, now=START) as database:
@@ -30,5 +30,5 @@ async def test_released_copies_without_an_id_take_effect_once_after_the_fix(rele
     assert [message.id for message in handled] == ["e-1"]
 
 
-async def test_messages_are_identified_and_stored_as_released(release):
-    await assert_written_as_released(release, "identities", SQLITE, identities.fill)
+async def test_messages_are_identified_and_stored_as_released():
+    await assert_written_as_released("identities", SQLITE, identities.fill)

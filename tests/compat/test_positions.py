@@ -9,7 +9,7 @@ from tests.compat.data import START
 from tests.compat.positions import ORDER
 from tests.compat.recordings import each_release_with_older_in_soak
 
-pytestmark = [each_release_with_older_in_soak("sqlite-positions.sql"), each_database]
+pytestmark = each_database
 
 
 async def current_order(store):
@@ -17,6 +17,7 @@ async def current_order(store):
 
 
 @pytest.mark.soak_except("sqlite")  # the next test checks the form on each database
+@each_release_with_older_in_soak("sqlite-positions.sql")
 async def test_a_replay_follows_the_released_positions(release, server):
     async with databases.restored(release, "positions", server, now=START) as database:
         assert await current_order(database.store) == ORDER[::-1]
@@ -29,5 +30,5 @@ async def test_a_replay_follows_the_released_positions(release, server):
     assert "out_of_order" not in [warning.code for warning in result.warnings]
 
 
-async def test_positions_are_stored_as_released(release, server):
-    await assert_written_as_released(release, "positions", server, positions.fill)
+async def test_positions_are_stored_as_released(server):
+    await assert_written_as_released("positions", server, positions.fill)

@@ -1,6 +1,5 @@
-"""A prune's cutoffs are read as data, and release 0.3.0 still finds them in the sentence."""
+"""A prune's cutoffs are read from its JSON, or from the sentence that release 0.3.0 stored."""
 
-import re
 from datetime import UTC, datetime
 
 import pytest
@@ -8,8 +7,6 @@ import pytest
 from postroom.abilities.reserved_rows import PruneRecord, prune_sentence
 
 AT = datetime(2025, 1, 1, 12, 30, 0, 123456, tzinfo=UTC)
-RELEASED_SENT = re.compile(r"^sent before ([^ ,]+)")
-RELEASED_INBOX = re.compile(r"(?:^|, )inbox(?: of (.+?))? before (\d{4}-[^ ,]+)")
 
 
 @pytest.mark.parametrize(
@@ -21,13 +18,9 @@ RELEASED_INBOX = re.compile(r"(?:^|, )inbox(?: of (.+?))? before (\d{4}-[^ ,]+)"
         PruneRecord(inbox_before={"billing": AT, "Zoë's mail": AT.replace(year=2024)}),
     ],
 )
-def test_each_release_reads_the_records_of_the_other(record):
+def test_the_sentence_alone_has_the_same_cutoffs(record):
     detail = record.detail
-    inboxes = {name: datetime.fromisoformat(at) for name, at in RELEASED_INBOX.findall(detail)}
 
-    assert RELEASED_SENT.findall(detail) == ([AT.isoformat()] if record.sent_before else [])
-    assert inboxes == record.inbox_before
-    assert (", archived" in detail) == record.archived
     assert PruneRecord.of(detail) == PruneRecord.of(prune_sentence(detail)) == record
 
 

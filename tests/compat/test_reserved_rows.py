@@ -16,6 +16,7 @@ from tests.compat import data, databases, reserved_rows
 from tests.compat.cases import each_database
 from tests.compat.data import HOUR, START, message, name_of, opened
 from tests.compat.recordings import (
+    LAST_RELEASE,
     assert_compatible,
     differences,
     each_release_with_older_in_soak,
@@ -25,9 +26,10 @@ from tests.compat.recordings import (
 from tests.compat.reserved_rows import ACTOR, END, PAUSES, RATE, STALL
 from tests.support.waiting import until
 
-pytestmark = [each_release_with_older_in_soak("sqlite-reserved.sql"), each_database]
+pytestmark = each_database
 
 
+@each_release_with_older_in_soak("sqlite-reserved.sql")
 async def test_released_rows_apply(release, server):
     async with databases.restored(release, "reserved", server, now=END) as database:
         store, begin, clock = database.store, database.begin, database.clock
@@ -44,13 +46,13 @@ async def test_released_rows_apply(release, server):
         await check_retention(store, begin)
 
 
-async def test_rows_are_written_as_released(release, server):
+async def test_rows_are_written_as_released(server):
     async with databases.migrated(server) as database, reserved_rows.filled(database):
-        released = load(release / f"{database.flavor}-reserved.json")
+        released = load(LAST_RELEASE / f"{database.flavor}-reserved.json")
         assert_compatible(differences(released, reserved_rows.read_rows(database)))
         if database.flavor == "sqlite":
             files = reserved_rows.read_stall_files(database.store.path)
-            assert_compatible(differences(load(release / "sqlite-stalls.json"), files))
+            assert_compatible(differences(load(LAST_RELEASE / "sqlite-stalls.json"), files))
 
 
 def restore_stall_files(release, path):

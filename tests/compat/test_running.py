@@ -13,7 +13,7 @@ from tests.compat.recordings import each_release_with_older_in_soak, load
 from tests.compat.running import LEASE, LONG
 from tests.support.waiting import until
 
-pytestmark = [each_release_with_older_in_soak("sqlite-running.sql"), each_database]
+pytestmark = each_database
 
 
 @pytest.fixture
@@ -24,6 +24,7 @@ async def database(release, server):
         yield database
 
 
+@each_release_with_older_in_soak("sqlite-running.sql")
 @pytest.mark.soak_except("sqlite")  # the last test checks the form on each database
 async def test_released_heartbeats_and_requests_to_cancel_are_read(database):
     busy, stopped = running.workers()
@@ -38,6 +39,7 @@ async def test_released_heartbeats_and_requests_to_cancel_are_read(database):
     assert await database.store.record_worker(busy, forget=()) == {fingerprint(LONG.id): "Zoë"}
 
 
+@each_release_with_older_in_soak("sqlite-running.sql")
 @pytest.mark.soak_except("sqlite")
 async def test_a_released_handover_holds_its_key_until_its_worker_is_lost(database):
     handled = []
@@ -62,5 +64,5 @@ async def test_a_released_handover_holds_its_key_until_its_worker_is_lost(databa
     assert list(map(name_of, handled)) == ["other-key", "long", "same-key"]
 
 
-async def test_running_attempts_are_stored_as_released(release, server):
-    await assert_written_as_released(release, "running", server, running.fill)
+async def test_running_attempts_are_stored_as_released(server):
+    await assert_written_as_released("running", server, running.fill)

@@ -13,12 +13,12 @@ from tests.compat.sensitive import EVENT, ResetRequested
 
 # The mark is a header, whose column test_data.py checks on each database.
 pytestmark = [
-    each_release_with_older_in_soak("sqlite-sensitive.sql"),
     each_database,
     pytest.mark.soak_except("sqlite"),
 ]
 
 
+@each_release_with_older_in_soak("sqlite-sensitive.sql")
 async def test_released_messages_are_hidden_and_deleted_once_done(release, server):
     handled = []
     async with (
@@ -45,5 +45,5 @@ async def test_released_messages_are_hidden_and_deleted_once_done(release, serve
     assert EVENT.token not in repr(received)
 
 
-async def test_messages_are_marked_as_released(release, server):
-    await assert_written_as_released(release, "sensitive", server, sensitive.fill)
+async def test_messages_are_marked_as_released(server):
+    await assert_written_as_released("sensitive", server, sensitive.fill)

@@ -11,7 +11,7 @@ from tests.compat.server_records import FORMER_SERVER, THIS_SERVER
 from tests.observe.monitored import monitored, problems
 
 # SQLite has no server, and so no records.
-pytestmark = [each_release_with_older_in_soak("postgresql-servers.sql"), each_server]
+pytestmark = each_server
 
 
 async def failover_warning(database):
@@ -25,6 +25,7 @@ async def paused_routes(database):
 
 
 @pytest.mark.soak_cases("mysql")  # the last test checks the form on each database
+@each_release_with_older_in_soak("postgresql-servers.sql")
 async def test_an_upgrade_on_the_same_server_is_no_failover(release, server):
     handled = []
     async with databases.restored(release, "servers", server, now=START) as database:
@@ -39,6 +40,7 @@ async def test_an_upgrade_on_the_same_server_is_no_failover(release, server):
 
 
 @pytest.mark.soak_cases("mysql")  # the last test checks the form on each database
+@each_release_with_older_in_soak("postgresql-servers.sql")
 async def test_a_change_of_the_released_server_is_noticed(release, server):
     async with databases.restored(release, "servers", server, now=START) as database:
         assert THIS_SERVER in await failover_warning(database)
@@ -50,5 +52,5 @@ async def test_a_change_of_the_released_server_is_noticed(release, server):
         assert (await paused_routes(database))["inbox:ledger"] == "on_failover"
 
 
-async def test_server_records_are_stored_as_released(release, server):
-    await assert_written_as_released(release, "servers", server, server_records.fill)
+async def test_server_records_are_stored_as_released(server):
+    await assert_written_as_released("servers", server, server_records.fill)

@@ -8,14 +8,13 @@ from tests.compat.databases import SQLITE
 from tests.compat.recordings import each_release_with_older_in_soak
 from tests.support.waiting import until
 
-pytestmark = each_release_with_older_in_soak("sqlite-skips.sql")
-
 
 async def counts(database):
     (billing,) = (await Operations(database.application()).status()).consumers
     return {skipped.reason: skipped.count for skipped in billing.skipped}
 
 
+@each_release_with_older_in_soak("sqlite-skips.sql")
 async def test_released_counts_are_shown_and_taken_over(release):
     async with databases.restored(release, "skips", SQLITE, now=START) as database:
         store, released = database.store, skips.worker()
@@ -33,5 +32,5 @@ async def test_released_counts_are_shown_and_taken_over(release):
         assert await counts(database) == skips.COUNTS
 
 
-async def test_skip_counts_are_stored_as_released(release):
-    await assert_written_as_released(release, "skips", SQLITE, skips.fill)
+async def test_skip_counts_are_stored_as_released():
+    await assert_written_as_released("skips", SQLITE, skips.fill)

@@ -14,7 +14,6 @@ from tests.support.waiting import until
 
 # Calls are ordinary rows of the outbox, whose columns test_data.py checks on each database.
 pytestmark = [
-    each_release_with_older_in_soak("sqlite-calls.sql"),
     each_database,
     pytest.mark.soak_except("sqlite"),
 ]
@@ -37,6 +36,7 @@ def unordered(calls):
     return sorted(calls, key=repr)
 
 
+@each_release_with_older_in_soak("sqlite-calls.sql")
 async def test_released_calls_and_hooks_run_once_when_due(release, server):
     async with databases.restored(release, "calls", server, now=START) as database:
         shop = Shop(database)
@@ -80,14 +80,15 @@ async def test_released_calls_and_hooks_run_once_when_due(release, server):
         ]
 
 
+@each_release_with_older_in_soak("sqlite-calls.sql")
 async def test_a_released_sensitive_call_and_its_hook_stay_hidden(release, server):
     async with databases.restored(release, "calls", server, now=START) as database:
-        entries = await database.application().desk.find(Query(states=[State.DEAD]))
+        entries = await data.find(database.store, Query(states=[State.DEAD]))
 
     secret = [entry for entry in entries if SECRET.encode() in entry.message.payload]
     assert len(secret) == 2
     assert SECRET not in repr(secret)
 
 
-async def test_calls_and_hooks_are_stored_as_released(release, server):
-    await assert_written_as_released(release, "calls", server, task_calls.fill)
+async def test_calls_and_hooks_are_stored_as_released(server):
+    await assert_written_as_released("calls", server, task_calls.fill)

@@ -9,9 +9,8 @@ from tests.compat.recordings import each_release_with_older_in_soak
 from tests.compat.task_pauses import FIRST_TICKS
 from tests.compat.ticks import Shop, utc
 
-pytestmark = each_release_with_older_in_soak("sqlite-task-pauses.sql")
 
-
+@each_release_with_older_in_soak("sqlite-task-pauses.sql")
 async def test_a_released_pause_skips_ticks_but_not_a_triggered_run(release):
     async with databases.restored(release, "task-pauses", SQLITE, now=START + HOUR) as database:
         shop = Shop(database)
@@ -27,5 +26,5 @@ async def test_a_released_pause_skips_ticks_but_not_a_triggered_run(release):
     assert times == [START.isoformat(), utc(14).isoformat()]
 
 
-async def test_a_pause_and_a_triggered_run_are_stored_as_released(release):
-    await assert_written_as_released(release, "task-pauses", SQLITE, task_pauses.fill)
+async def test_a_pause_and_a_triggered_run_are_stored_as_released():
+    await assert_written_as_released("task-pauses", SQLITE, task_pauses.fill)

@@ -10,7 +10,7 @@ from tests.compat.cases import assert_written_as_released, each_database
 from tests.compat.recordings import each_release_with_older_in_soak
 from tests.compat.ticks import END, NEXT_TICKS, Shop, utc
 
-pytestmark = [each_release_with_older_in_soak("sqlite-ticks.sql"), each_database]
+pytestmark = each_database
 
 
 def times_of(name, shop):
@@ -18,6 +18,7 @@ def times_of(name, shop):
 
 
 @pytest.mark.soak_except("sqlite")  # the next test checks the form on each database
+@each_release_with_older_in_soak("sqlite-ticks.sql")
 async def test_released_ticks_run_once_and_their_schedules_continue(release, server):
     async with databases.restored(release, "ticks", server, now=END) as database:
         shop = Shop(database)
@@ -45,5 +46,5 @@ async def test_released_ticks_run_once_and_their_schedules_continue(release, ser
     assert times_of("close-day", shop) == []
 
 
-async def test_ticks_and_schedules_are_stored_as_released(release, server):
-    await assert_written_as_released(release, "ticks", server, ticks.fill)
+async def test_ticks_and_schedules_are_stored_as_released(server):
+    await assert_written_as_released("ticks", server, ticks.fill)

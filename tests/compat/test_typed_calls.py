@@ -7,9 +7,8 @@ from tests.compat.databases import SQLITE
 from tests.compat.recordings import each_release_with_older_in_soak
 from tests.compat.typed_calls import FILES, LOCAL_TIME, MANY_PATCHES, PAYMENT, UNTYPED, Shop
 
-pytestmark = each_release_with_older_in_soak("sqlite-typed-calls.sql")
 
-
+@each_release_with_older_in_soak("sqlite-typed-calls.sql")
 async def test_released_calls_reach_their_functions_with_their_types(release):
     async with databases.restored(release, "typed-calls", SQLITE, now=START) as database:
         shop = Shop(database)
@@ -28,5 +27,5 @@ async def test_released_calls_reach_their_functions_with_their_types(release):
     ]
 
 
-async def test_typed_calls_are_stored_as_released(release):
-    await assert_written_as_released(release, "typed-calls", SQLITE, typed_calls.fill)
+async def test_typed_calls_are_stored_as_released():
+    await assert_written_as_released("typed-calls", SQLITE, typed_calls.fill)

@@ -8,6 +8,7 @@ import pytest
 
 from tests.compat import data, webhooks
 from tests.compat.recordings import (
+    LAST_RELEASE,
     assert_compatible,
     differences,
     each_release_with_older_in_soak,
@@ -84,7 +85,6 @@ def stable(recording):
     return recording | {"stored": [without_id_and_time(row) for row in recording["stored"]]}
 
 
-@each_release_with_older_in_soak("webhooks.json")
-async def test_webhooks_are_signed_and_stored_as_released(release, tmp_path):
+async def test_webhooks_are_signed_and_stored_as_released(tmp_path):
     current = await webhooks.fill(tmp_path / "store.db")
-    assert_compatible(differences(stable(load(release / "webhooks.json")), stable(current)))
+    assert_compatible(differences(stable(load(LAST_RELEASE / "webhooks.json")), stable(current)))

@@ -8,6 +8,7 @@ import pytest
 
 from tests.compat import broker_gaps, data, partitions, wire, wire_fields
 from tests.compat.recordings import (
+    LAST_RELEASE,
     assert_compatible,
     differences,
     each_release_with_older_in_soak,
@@ -46,12 +47,13 @@ VOLATILE_IN_DEAD_LETTER = VOLATILE | {
 }
 
 
-def each_recorded_broker(name):
+def each_recorded_broker(name, *, last_only=False):
     """Run a test for each broker in each release's file; `recorded` is that broker's part.
 
-    The newest release passed these tests against the older ones, so those run only in the soak.
+    The older releases run only in the soak. Tests of what this code writes need only the last one,
+    because no older release runs beside this code.
     """
-    releases = releases_with(name)
+    releases = [LAST_RELEASE] if last_only else releases_with(name)
     cases = []
     for release in releases:
         tier = [] if release == releases[-1] else [pytest.mark.soak]
@@ -68,9 +70,6 @@ def stable(raw, volatile):
     """Replace the values that differ on every run with their type."""
     if not isinstance(raw, dict):
         return raw
-    if {"postroom-replay", "postroom-id", "Nats-Msg-Id"} <= raw.keys():
-        # 0.2 sent a replay under its original's `Nats-Msg-Id`. All releases prefer `postroom-id`.
-        raw = raw | {"Nats-Msg-Id": raw["postroom-id"]}
     return {
         key: type(one) if key in volatile else stable(one, volatile) for key, one in raw.items()
     }
@@ -112,7 +111,7 @@ async def test_released_messages_and_dead_letters_are_read_whole(kind, server, r
     assert_compatible(differences(recorded["received"], site.portable(received)))
 
 
-@each_recorded_broker("wire.json")
+@each_recorded_broker("wire.json", last_only=True)
 async def test_messages_and_dead_letters_are_written_as_released(kind, server, recorded):
     current = await wire.record(kind, server.url)
     assert_compatible(differences(comparable(recorded, recorded), comparable(current, recorded)))
@@ -146,7 +145,7 @@ async def test_released_broker_fields_and_digests_are_read(kind, server, recorde
 
 # One layout of each broker.
 @pytest.mark.soak_except("kafka", "exchange", "stream", "elasticmq-queue", "servicebus-queue")
-@each_recorded_broker("wire-fields.json")
+@each_recorded_broker("wire-fields.json", last_only=True)
 async def test_broker_fields_and_digests_are_written_as_released(kind, server, recorded):
     current = await wire_fields.record(kind, server.url)
     assert_compatible(differences(without_publish_times(recorded), without_publish_times(current)))
@@ -173,7 +172,7 @@ def key_of(message):
     return message.key or ""
 
 
-@each_recorded_broker("partitions.json")
+@each_recorded_broker("partitions.json", last_only=True)
 async def test_partitions_are_laid_out_and_filled_as_released(kind, server, recorded):
     def stable_parts(recording):
         return recording | {"raw": [stable(raw, VOLATILE) for raw in recording["raw"]]}
@@ -193,6 +192,6 @@ async def test_what_a_release_kept_in_the_broker_shows_its_gap(kind, server, rec
     assert_compatible(differences(released["gaps"], plain(shown)))
 
 
-@each_recorded_broker("broker-gaps.json")
+@each_recorded_broker("broker-gaps.json", last_only=True)
 async def test_gaps_are_kept_in_the_broker_as_released(kind, server, recorded):
     assert_compatible(differences(recorded, await broker_gaps.record(kind, server.url)))

@@ -252,6 +252,7 @@ def messages(topic):
     escaped = {"CC": "a", "Nats-Rollup": "b", "postroom-version": "c", "größe": " 5%\n"}
     event = {"ce-specversion": "1.0", "ce-id": "3", "ce-source": "urn:shop", "ce-type": data.TYPE}
     traced = {"traceparent": f"00-{'1' * 32}-{'2' * 16}-01"}
+    chained = {"tenant": "Müller", "x-postroom-chain": "tenant", "postroom-moved-from": "orders"}
     return [
         data.message("ready-1", topic=topic, version=2**40, **times),
         data.message("escaped", topic=topic, id="ü 100%", key=" 5%\n", headers=escaped),
@@ -260,6 +261,7 @@ def messages(topic):
         data.message("long", topic=topic, id="i" * 200, key="k" * 200),
         data.message("replay", topic=topic, headers={"postroom-replay": "2"}),
         data.message("text", topic=topic, payload='"Köln"'.encode(), headers=traced),
+        data.message("chained", topic=topic, headers=chained),
         replace(encode(sensitive.EVENT), id="sensitive", topic=topic),
         Message(id="minimal", type=data.TYPE, topic=topic, payload=b""),
     ]

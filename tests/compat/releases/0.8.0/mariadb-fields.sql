@@ -1,0 +1,171 @@
+CREATE TABLE `postroom_audit` (
+  `number` bigint(20) NOT NULL AUTO_INCREMENT,
+  `at` bigint(20) NOT NULL,
+  `actor` longtext NOT NULL,
+  `action` longtext NOT NULL,
+  `detail` longtext NOT NULL,
+  `count` bigint(20) NOT NULL,
+  PRIMARY KEY (`number`)
+) ENGINE=InnoDB DEFAULT CHARSET=utf8mb4 COLLATE=utf8mb4_bin ROW_FORMAT=DYNAMIC;
+CREATE TABLE `postroom_cancel` (
+  `worker` varbinary(512) NOT NULL,
+  `fingerprint` varbinary(16) NOT NULL,
+  `actor` longtext NOT NULL,
+  PRIMARY KEY (`worker`,`fingerprint`)
+) ENGINE=InnoDB DEFAULT CHARSET=utf8mb4 COLLATE=utf8mb4_bin;
+CREATE TABLE `postroom_debounce` (
+  `digest` binary(32) NOT NULL,
+  `message_id` varbinary(255) NOT NULL,
+  `expires_at` bigint(20) NOT NULL,
+  PRIMARY KEY (`digest`),
+  KEY `by_time` (`expires_at`)
+) ENGINE=InnoDB DEFAULT CHARSET=utf8mb4 COLLATE=utf8mb4_general_ci;
+CREATE TABLE `postroom_failure` (
+  `number` bigint(20) NOT NULL AUTO_INCREMENT,
+  `failed_at` bigint(20) NOT NULL,
+  `attempt` int(11) DEFAULT NULL,
+  `message_key` binary(32) NOT NULL,
+  `route` varbinary(255) NOT NULL,
+  `outcome` varchar(16) NOT NULL,
+  `error` longtext NOT NULL,
+  PRIMARY KEY (`number`),
+  KEY `by_message` (`message_key`),
+  KEY `by_time` (`failed_at`)
+) ENGINE=InnoDB DEFAULT CHARSET=utf8mb4 COLLATE=utf8mb4_bin ROW_FORMAT=DYNAMIC;
+CREATE TABLE `postroom_inbox` (
+  `message_key` binary(32) NOT NULL,
+  `consumer` varbinary(255) NOT NULL,
+  `message_id` text NOT NULL,
+  `handled_at` bigint(20) NOT NULL,
+  `nonce` bigint(20) NOT NULL DEFAULT 0,
+  PRIMARY KEY (`message_key`,`consumer`),
+  KEY `by_time` (`consumer`,`handled_at`)
+) ENGINE=InnoDB DEFAULT CHARSET=utf8mb4 COLLATE=utf8mb4_bin ROW_FORMAT=DYNAMIC;
+CREATE TABLE `postroom_lane` (
+  `route` varbinary(255) NOT NULL,
+  `number` tinyint(4) NOT NULL,
+  `owner` varbinary(1024) DEFAULT NULL,
+  `epoch` bigint(20) NOT NULL DEFAULT 0,
+  PRIMARY KEY (`route`,`number`)
+) ENGINE=InnoDB DEFAULT CHARSET=utf8mb4 COLLATE=utf8mb4_bin ROW_FORMAT=DYNAMIC;
+CREATE TABLE `postroom_outbox` (
+  `id` varbinary(255) NOT NULL,
+  `route` varbinary(255) NOT NULL DEFAULT 'default',
+  `seq` bigint(20) NOT NULL AUTO_INCREMENT,
+  `lane` tinyint(4) NOT NULL,
+  `state` enum('ready','scheduled','waiting','held','sent','dead') NOT NULL DEFAULT 'ready',
+  `blocks` tinyint(4) NOT NULL DEFAULT 0,
+  `attempts` int(11) NOT NULL DEFAULT 0,
+  `version` bigint(20) DEFAULT NULL,
+  `due_at` bigint(20) DEFAULT NULL,
+  `deliver_at` bigint(20) DEFAULT NULL,
+  `expires_at` bigint(20) DEFAULT NULL,
+  `created_at` bigint(20) NOT NULL DEFAULT timestampdiff(MICROSECOND,'1970-01-01',utc_timestamp(6)),
+  `settled_at` bigint(20) NOT NULL DEFAULT 0,
+  `key` varbinary(1024) DEFAULT NULL,
+  `type` longtext NOT NULL,
+  `topic` longtext NOT NULL,
+  `content_type` longtext NOT NULL DEFAULT 'application/json',
+  `error` longtext DEFAULT NULL,
+  `headers` longtext NOT NULL DEFAULT '{}',
+  `payload` longblob NOT NULL,
+  `size` bigint(20) GENERATED ALWAYS AS (octet_length(`payload`)) STORED,
+  `key_state` enum('none','blocking','stored','early') GENERATED ALWAYS AS (case when `key` is null then 'none' when `blocks` = 1 then 'blocking' when left(`route`,6) <> _binary'inbox:' then 'none' when `state` = 'ready' then 'stored' when `state` = 'waiting' then 'early' else 'none' end) STORED,
+  `unblock_at` bigint(20) GENERATED ALWAYS AS (case when `state` <> 'dead' then NULL when `blocks` = 1 and `expires_at` is not null then `expires_at` else 9223372036854775807 end) STORED,
+  PRIMARY KEY (`id`,`route`),
+  UNIQUE KEY `by_seq` (`seq`),
+  KEY `by_state` (`state`,`settled_at`,`route`,`lane`,`due_at`,`seq`,`size`,`created_at`),
+  KEY `by_key` (`key_state`,`key`,`route`,`seq`),
+  KEY `by_unblock` (`unblock_at`,`route`,`seq`),
+  CONSTRAINT `CONSTRAINT_1` CHECK (`lane` between 0 and 63 and `blocks` in (0,1) and octet_length(`id`) > 0),
+  CONSTRAINT `CONSTRAINT_2` CHECK (`due_at` is not null = `state` in ('scheduled','waiting')),
+  CONSTRAINT `CONSTRAINT_3` CHECK (`settled_at` <> 0 = `state` in ('sent','dead'))
+) ENGINE=InnoDB AUTO_INCREMENT=13 DEFAULT CHARSET=utf8mb4 COLLATE=utf8mb4_bin ROW_FORMAT=DYNAMIC;
+insert into postroom_outbox (`id`, `route`, `seq`, `lane`, `state`, `blocks`, `attempts`, `version`, `due_at`, `deliver_at`, `expires_at`, `created_at`, `settled_at`, `key`, `type`, `topic`, `content_type`, `error`, `headers`, `payload`) values (x'31303431', x'64656661756c74', 1, 59, 'ready', 0, 0, NULL, NULL, NULL, NULL, 1735732800123456, 0, x'4bc3b66c6e', 'shop.order-placed', 'shop.order-placed', 'application/json', NULL, '{\"note\":\"text\"}', x'7b7d');
+insert into postroom_outbox (`id`, `route`, `seq`, `lane`, `state`, `blocks`, `attempts`, `version`, `due_at`, `deliver_at`, `expires_at`, `created_at`, `settled_at`, `key`, `type`, `topic`, `content_type`, `error`, `headers`, `payload`) values (x'31303431', x'696e626f783a62696c6c696e67', 2, 59, 'ready', 0, 0, NULL, NULL, NULL, NULL, 1735732800123456, 0, x'4bc3b66c6e', 'shop.order-placed', 'shop.order-placed', 'application/json', NULL, '{\"note\":\"text\"}', x'7b7d');
+insert into postroom_outbox (`id`, `route`, `seq`, `lane`, `state`, `blocks`, `attempts`, `version`, `due_at`, `deliver_at`, `expires_at`, `created_at`, `settled_at`, `key`, `type`, `topic`, `content_type`, `error`, `headers`, `payload`) values (x'42657374656c6c756e672fc3bc', x'64656661756c74', 11, 59, 'ready', 0, 0, NULL, NULL, NULL, NULL, 1735732800123456, 0, x'4bc3b66c6e', 'shop.order-placed', 'shop.order-placed', 'application/json', NULL, '{\"note\":\"text\",\"postroom-fields\":\"{\\\"properties\\\":{\\\"reply_to\\\":\\\"Antworten-\\\\u00fc\\\",\\\"priority\\\":5,\\\"timestamp\\\":{\\\"time\\\":\\\"2025-01-01T12:00:00.123456+00:00\\\"},\\\"type\\\":null}}\"}', x'7b7d');
+insert into postroom_outbox (`id`, `route`, `seq`, `lane`, `state`, `blocks`, `attempts`, `version`, `due_at`, `deliver_at`, `expires_at`, `created_at`, `settled_at`, `key`, `type`, `topic`, `content_type`, `error`, `headers`, `payload`) values (x'42657374656c6c756e672fc3bc', x'696e626f783a62696c6c696e67', 12, 59, 'ready', 0, 0, NULL, NULL, NULL, NULL, 1735732800123456, 0, x'4bc3b66c6e', 'shop.order-placed', 'shop.order-placed', 'application/json', NULL, '{\"note\":\"text\",\"postroom-fields\":\"{\\\"properties\\\":{\\\"reply_to\\\":\\\"Antworten-\\\\u00fc\\\",\\\"priority\\\":5,\\\"timestamp\\\":{\\\"time\\\":\\\"2025-01-01T12:00:00.123456+00:00\\\"},\\\"type\\\":null}}\"}', x'7b7d');
+insert into postroom_outbox (`id`, `route`, `seq`, `lane`, `state`, `blocks`, `attempts`, `version`, `due_at`, `deliver_at`, `expires_at`, `created_at`, `settled_at`, `key`, `type`, `topic`, `content_type`, `error`, `headers`, `payload`) values (x'62696e617279206b6579', x'64656661756c74', 3, 29, 'ready', 0, 0, NULL, NULL, NULL, NULL, 1735732800123456, 0, x'5c7830305c7866662a7e30373837616436346233633637333133616437633537613336666461383163363865313866353864386562623965323633623261613961316138633165343335', 'shop.order-placed', 'shop.order-placed', 'application/json', NULL, '{\"note\":\"text\",\"postroom-fields\":\"{\\\"key\\\":\\\"AP8q\\\"}\"}', x'7b7d');
+insert into postroom_outbox (`id`, `route`, `seq`, `lane`, `state`, `blocks`, `attempts`, `version`, `due_at`, `deliver_at`, `expires_at`, `created_at`, `settled_at`, `key`, `type`, `topic`, `content_type`, `error`, `headers`, `payload`) values (x'62696e617279206b6579', x'696e626f783a62696c6c696e67', 4, 29, 'ready', 0, 0, NULL, NULL, NULL, NULL, 1735732800123456, 0, x'5c7830305c7866662a7e30373837616436346233633637333133616437633537613336666461383163363865313866353864386562623965323633623261613961316138633165343335', 'shop.order-placed', 'shop.order-placed', 'application/json', NULL, '{\"note\":\"text\",\"postroom-fields\":\"{\\\"key\\\":\\\"AP8q\\\"}\"}', x'7b7d');
+insert into postroom_outbox (`id`, `route`, `seq`, `lane`, `state`, `blocks`, `attempts`, `version`, `due_at`, `deliver_at`, `expires_at`, `created_at`, `settled_at`, `key`, `type`, `topic`, `content_type`, `error`, `headers`, `payload`) values (x'6c6f6e67206b6579', x'64656661756c74', 5, 4, 'ready', 0, 0, NULL, NULL, NULL, NULL, 1735732800123456, 0, x'5c7866665c7866665c7866665c7866665c7866665c7866665c7866665c7866665c7866665c7866665c7866665c7866665c7866665c7866665c7866665c7866665c7866665c7866665c7866665c7866665c7866665c7866665c7866665c7866665c7866665c7866665c7866665c7866665c7866665c7866665c7866665c7866665c7866665c7866665c7866665c7866665c7866665c7866665c7866665c7866665c7866665c7866665c7866665c7866665c7866665c7866665c7866665c7866665c7866665c7866665c7866665c7866665c7866665c7866665c7866665c7866665c7866665c7866665c7866665c7866665c7866665c7866665c7866665c7866665c7866665c7866665c7866665c7866665c7866665c7866665c7866665c7866665c7866665c7866665c7866665c7866665c7866665c7866665c7866665c7866665c7866665c7866665c7866665c7866665c7866665c7866665c7866665c7866665c7866665c7866665c7866665c7866665c7866665c7866665c7866665c7866665c7866665c7866665c7866665c7866665c7866665c7866665c7866665c7866665c7866665c7866665c7866665c7866665c7866665c7866665c7866665c78667e64373331306631666331633030616662313263633035323864303062643233383564323734333962646431376433643961323930383632653266363962303133', 'shop.order-placed', 'shop.order-placed', 'application/json', NULL, '{\"note\":\"text\",\"postroom-fields\":\"{\\\"key\\\":\\\"////////////////////////////////////////////////////////////////////////////////////////////////////////////////////////////////////////////////////////////////////////////////////////////////////////////////////////////////////////////////////////////////////////////////////////////////////////////////////////////////////////////////////////////////////////////////////////////////////////////////////////////////////////////////////////////////////////////////////////////////////////////////////////////////////////////////////////////////////////////////////////////////////////////////////////////////////////////////////////////////////////////////////////////////////////////////////////////////////////////////////////////////////////////////////////////////////////////////////////////////\\\"}\"}', x'7b7d');
+insert into postroom_outbox (`id`, `route`, `seq`, `lane`, `state`, `blocks`, `attempts`, `version`, `due_at`, `deliver_at`, `expires_at`, `created_at`, `settled_at`, `key`, `type`, `topic`, `content_type`, `error`, `headers`, `payload`) values (x'6c6f6e67206b6579', x'696e626f783a62696c6c696e67', 6, 4, 'ready', 0, 0, NULL, NULL, NULL, NULL, 1735732800123456, 0, x'5c7866665c7866665c7866665c7866665c7866665c7866665c7866665c7866665c7866665c7866665c7866665c7866665c7866665c7866665c7866665c7866665c7866665c7866665c7866665c7866665c7866665c7866665c7866665c7866665c7866665c7866665c7866665c7866665c7866665c7866665c7866665c7866665c7866665c7866665c7866665c7866665c7866665c7866665c7866665c7866665c7866665c7866665c7866665c7866665c7866665c7866665c7866665c7866665c7866665c7866665c7866665c7866665c7866665c7866665c7866665c7866665c7866665c7866665c7866665c7866665c7866665c7866665c7866665c7866665c7866665c7866665c7866665c7866665c7866665c7866665c7866665c7866665c7866665c7866665c7866665c7866665c7866665c7866665c7866665c7866665c7866665c7866665c7866665c7866665c7866665c7866665c7866665c7866665c7866665c7866665c7866665c7866665c7866665c7866665c7866665c7866665c7866665c7866665c7866665c7866665c7866665c7866665c7866665c7866665c7866665c7866665c7866665c7866665c7866665c7866665c7866665c78667e64373331306631666331633030616662313263633035323864303062643233383564323734333962646431376433643961323930383632653266363962303133', 'shop.order-placed', 'shop.order-placed', 'application/json', NULL, '{\"note\":\"text\",\"postroom-fields\":\"{\\\"key\\\":\\\"////////////////////////////////////////////////////////////////////////////////////////////////////////////////////////////////////////////////////////////////////////////////////////////////////////////////////////////////////////////////////////////////////////////////////////////////////////////////////////////////////////////////////////////////////////////////////////////////////////////////////////////////////////////////////////////////////////////////////////////////////////////////////////////////////////////////////////////////////////////////////////////////////////////////////////////////////////////////////////////////////////////////////////////////////////////////////////////////////////////////////////////////////////////////////////////////////////////////////////////////\\\"}\"}', x'7b7d');
+insert into postroom_outbox (`id`, `route`, `seq`, `lane`, `state`, `blocks`, `attempts`, `version`, `due_at`, `deliver_at`, `expires_at`, `created_at`, `settled_at`, `key`, `type`, `topic`, `content_type`, `error`, `headers`, `payload`) values (x'746f6d6273746f6e65', x'64656661756c74', 7, 59, 'ready', 0, 0, NULL, NULL, NULL, NULL, 1735732800123456, 0, x'4bc3b66c6e', 'shop.order-placed', 'shop.order-placed', 'application/json', NULL, '{\"note\":\"text\",\"postroom-fields\":\"{\\\"tombstone\\\":true}\"}', x'');
+insert into postroom_outbox (`id`, `route`, `seq`, `lane`, `state`, `blocks`, `attempts`, `version`, `due_at`, `deliver_at`, `expires_at`, `created_at`, `settled_at`, `key`, `type`, `topic`, `content_type`, `error`, `headers`, `payload`) values (x'746f6d6273746f6e65', x'696e626f783a62696c6c696e67', 8, 59, 'ready', 0, 0, NULL, NULL, NULL, NULL, 1735732800123456, 0, x'4bc3b66c6e', 'shop.order-placed', 'shop.order-placed', 'application/json', NULL, '{\"note\":\"text\",\"postroom-fields\":\"{\\\"tombstone\\\":true}\"}', x'');
+insert into postroom_outbox (`id`, `route`, `seq`, `lane`, `state`, `blocks`, `attempts`, `version`, `due_at`, `deliver_at`, `expires_at`, `created_at`, `settled_at`, `key`, `type`, `topic`, `content_type`, `error`, `headers`, `payload`) values (x'74797065642068656164657273', x'64656661756c74', 9, 59, 'ready', 0, 0, NULL, NULL, NULL, NULL, 1735732800123456, 0, x'4bc3b66c6e', 'shop.order-placed', 'shop.order-placed', 'application/json', NULL, '{\"note\":\"text\",\"bytes\":\"\\\\x00\\\\xff\",\"flag\":\"true\",\"count\":\"1099511627776\",\"ratio\":\"0.1\",\"price\":\"9.90\",\"at\":\"2025-01-01T12:00:00.123456Z\",\"customer\":\"00000000-0000-0000-0000-000000000001\",\"hops\":\"[\\\"Köln\\\", \\\"\\\\\\\\x80\\\", 1]\",\"table\":\"{\\\"bytes\\\": \\\"a member with the name of a type\\\", \\\"depth\\\": {\\\"of\\\": 2}}\",\"postroom-fields\":\"{\\\"headers\\\":{\\\"bytes\\\":{\\\"bytes\\\":\\\"AP8=\\\"},\\\"flag\\\":true,\\\"count\\\":1099511627776,\\\"ratio\\\":{\\\"float\\\":\\\"0.1\\\"},\\\"price\\\":{\\\"decimal\\\":\\\"9.90\\\"},\\\"at\\\":{\\\"time\\\":\\\"2025-01-01T12:00:00.123456+00:00\\\"},\\\"customer\\\":{\\\"uuid\\\":\\\"00000000-0000-0000-0000-000000000001\\\"},\\\"nothing\\\":null,\\\"hops\\\":[\\\"K\\\\u00f6ln\\\",{\\\"bytes\\\":\\\"gA==\\\"},1],\\\"table\\\":{\\\"table\\\":{\\\"bytes\\\":\\\"a member with the name of a type\\\",\\\"depth\\\":{\\\"table\\\":{\\\"of\\\":2}}}}}}\"}', x'7b7d');
+insert into postroom_outbox (`id`, `route`, `seq`, `lane`, `state`, `blocks`, `attempts`, `version`, `due_at`, `deliver_at`, `expires_at`, `created_at`, `settled_at`, `key`, `type`, `topic`, `content_type`, `error`, `headers`, `payload`) values (x'74797065642068656164657273', x'696e626f783a62696c6c696e67', 10, 59, 'ready', 0, 0, NULL, NULL, NULL, NULL, 1735732800123456, 0, x'4bc3b66c6e', 'shop.order-placed', 'shop.order-placed', 'application/json', NULL, '{\"note\":\"text\",\"bytes\":\"\\\\x00\\\\xff\",\"flag\":\"true\",\"count\":\"1099511627776\",\"ratio\":\"0.1\",\"price\":\"9.90\",\"at\":\"2025-01-01T12:00:00.123456Z\",\"customer\":\"00000000-0000-0000-0000-000000000001\",\"hops\":\"[\\\"Köln\\\", \\\"\\\\\\\\x80\\\", 1]\",\"table\":\"{\\\"bytes\\\": \\\"a member with the name of a type\\\", \\\"depth\\\": {\\\"of\\\": 2}}\",\"postroom-fields\":\"{\\\"headers\\\":{\\\"bytes\\\":{\\\"bytes\\\":\\\"AP8=\\\"},\\\"flag\\\":true,\\\"count\\\":1099511627776,\\\"ratio\\\":{\\\"float\\\":\\\"0.1\\\"},\\\"price\\\":{\\\"decimal\\\":\\\"9.90\\\"},\\\"at\\\":{\\\"time\\\":\\\"2025-01-01T12:00:00.123456+00:00\\\"},\\\"customer\\\":{\\\"uuid\\\":\\\"00000000-0000-0000-0000-000000000001\\\"},\\\"nothing\\\":null,\\\"hops\\\":[\\\"K\\\\u00f6ln\\\",{\\\"bytes\\\":\\\"gA==\\\"},1],\\\"table\\\":{\\\"table\\\":{\\\"bytes\\\":\\\"a member with the name of a type\\\",\\\"depth\\\":{\\\"table\\\":{\\\"of\\\":2}}}}}}\"}', x'7b7d');
+CREATE TABLE `postroom_position` (
+  `seq` bigint(20) NOT NULL,
+  `first_seq` bigint(20) NOT NULL,
+  PRIMARY KEY (`seq`)
+) ENGINE=InnoDB DEFAULT CHARSET=utf8mb4 COLLATE=utf8mb4_general_ci;
+CREATE TABLE `postroom_relay` (
+  `name` varbinary(1024) NOT NULL,
+  `seen_at` bigint(20) NOT NULL,
+  `lease` bigint(20) NOT NULL,
+  `suspected_at` bigint(20) DEFAULT NULL,
+  `routes` longtext NOT NULL,
+  PRIMARY KEY (`name`)
+) ENGINE=InnoDB DEFAULT CHARSET=utf8mb4 COLLATE=utf8mb4_bin ROW_FORMAT=DYNAMIC;
+CREATE TABLE `postroom_schedule` (
+  `name` varbinary(255) NOT NULL,
+  `consumer` varbinary(255) NOT NULL,
+  `expression` varbinary(255) NOT NULL,
+  `timezone` varbinary(255) NOT NULL,
+  `last_tick` bigint(20) DEFAULT NULL,
+  `next_tick` bigint(20) DEFAULT NULL,
+  `created_at` bigint(20) NOT NULL,
+  `covered_until` bigint(20) NOT NULL,
+  `revision` bigint(20) NOT NULL,
+  PRIMARY KEY (`consumer`,`name`)
+) ENGINE=InnoDB DEFAULT CHARSET=utf8mb4 COLLATE=utf8mb4_general_ci;
+CREATE TABLE `postroom_schema` (
+  `version` int(11) NOT NULL,
+  `name` varchar(255) NOT NULL,
+  `applied_at` bigint(20) NOT NULL,
+  PRIMARY KEY (`version`)
+) ENGINE=InnoDB DEFAULT CHARSET=utf8mb4 COLLATE=utf8mb4_bin ROW_FORMAT=DYNAMIC;
+insert into postroom_schema (`version`, `name`, `applied_at`) values (-5, '0005_workers', 1735732800123456);
+insert into postroom_schema (`version`, `name`, `applied_at`) values (-4, '0004_unique_and_schedules', 1735732800123456);
+insert into postroom_schema (`version`, `name`, `applied_at`) values (-3, '0003_servers', 1735732800123456);
+insert into postroom_schema (`version`, `name`, `applied_at`) values (-2, '0002_positions', 1735732800123456);
+insert into postroom_schema (`version`, `name`, `applied_at`) values (1, '0001_first_tables', 1735732800123456);
+CREATE TABLE `postroom_server` (
+  `consumer` varbinary(255) NOT NULL,
+  `server` varbinary(512) NOT NULL,
+  `previous` varbinary(512) DEFAULT NULL,
+  `since` bigint(20) NOT NULL,
+  PRIMARY KEY (`consumer`)
+) ENGINE=InnoDB DEFAULT CHARSET=utf8mb4 COLLATE=utf8mb4_general_ci;
+CREATE TABLE `postroom_start` (
+  `consumer` varbinary(255) NOT NULL,
+  `message_key` binary(32) NOT NULL,
+  `message_id` text NOT NULL,
+  `attempt` int(11) NOT NULL,
+  `count` int(11) NOT NULL,
+  `started_at` bigint(20) NOT NULL,
+  PRIMARY KEY (`consumer`,`message_key`),
+  KEY `by_time` (`started_at`)
+) ENGINE=InnoDB DEFAULT CHARSET=utf8mb4 COLLATE=utf8mb4_bin ROW_FORMAT=DYNAMIC;
+CREATE TABLE `postroom_unique` (
+  `digest` binary(32) NOT NULL,
+  `expires_at` bigint(20) NOT NULL,
+  PRIMARY KEY (`digest`),
+  KEY `by_time` (`expires_at`)
+) ENGINE=InnoDB DEFAULT CHARSET=utf8mb4 COLLATE=utf8mb4_general_ci;
+CREATE TABLE `postroom_version` (
+  `consumer` varbinary(255) NOT NULL,
+  `key_hash` binary(32) NOT NULL,
+  `key` text NOT NULL,
+  `version` bigint(20) DEFAULT NULL,
+  `gapless` tinyint(4) NOT NULL,
+  `changed_at` bigint(20) NOT NULL,
+  PRIMARY KEY (`consumer`,`key_hash`),
+  KEY `by_time` (`gapless`,`changed_at`)
+) ENGINE=InnoDB DEFAULT CHARSET=utf8mb4 COLLATE=utf8mb4_bin ROW_FORMAT=DYNAMIC;
+CREATE TABLE `postroom_worker` (
+  `name` varbinary(512) NOT NULL,
+  `seen_at` bigint(20) NOT NULL,
+  `heartbeats` bigint(20) NOT NULL,
+  `report` longtext NOT NULL,
+  PRIMARY KEY (`name`)
+) ENGINE=InnoDB DEFAULT CHARSET=utf8mb4 COLLATE=utf8mb4_bin;

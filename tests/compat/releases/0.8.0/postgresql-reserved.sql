@@ -1,0 +1,453 @@
+SELECT pg_catalog.set_config('search_path', '', false);
+CREATE SCHEMA compat_schema;
+CREATE DOMAIN compat_schema.postroom_delayed_state AS text COLLATE pg_catalog."C"
+	CONSTRAINT postroom_delayed_state_check CHECK ((VALUE = ANY (ARRAY['scheduled'::text, 'waiting'::text])));
+CREATE DOMAIN compat_schema.postroom_id AS text COLLATE pg_catalog."C"
+	CONSTRAINT postroom_id_check CHECK (((octet_length(VALUE) >= 1) AND (octet_length(VALUE) <= 255)));
+CREATE DOMAIN compat_schema.postroom_key AS text COLLATE pg_catalog."C"
+	CONSTRAINT postroom_key_check CHECK ((octet_length(VALUE) <= 1024));
+CREATE DOMAIN compat_schema.postroom_lane_number AS smallint
+	CONSTRAINT postroom_lane_number_check CHECK (((VALUE >= 0) AND (VALUE <= 63)));
+CREATE DOMAIN compat_schema.postroom_route AS text COLLATE pg_catalog."C"
+	CONSTRAINT postroom_route_check CHECK ((octet_length(VALUE) <= 255));
+CREATE DOMAIN compat_schema.postroom_state AS text COLLATE pg_catalog."C"
+	CONSTRAINT postroom_state_check CHECK ((VALUE = ANY (ARRAY['scheduled'::text, 'ready'::text, 'waiting'::text, 'held'::text, 'sent'::text, 'dead'::text])));
+CREATE FUNCTION compat_schema.postroom_behind(stored_route text, stored_key text) RETURNS boolean
+    LANGUAGE plpgsql STABLE
+    SET enable_seqscan TO 'off'
+    SET enable_bitmapscan TO 'off'
+    AS $$
+begin
+    perform from "compat_schema".postroom_outbox as stored
+    where starts_with(stored.route, 'inbox:')
+        and (stored.blocks or stored.state not in ('sent', 'dead'))
+        and hashtextextended(stored.key, hashtextextended(stored.route, 0))
+            = hashtextextended(stored_key, hashtextextended(stored_route, 0))
+        and (stored.blocks or stored.state = 'ready')
+        and stored.route || '' = stored_route and stored.key = stored_key
+    order by stored.seq + 0 limit 1;
+    return found;
+end
+$$;
+CREATE FUNCTION compat_schema.postroom_seen(by_consumer text, key_of_message bytea, waits boolean) RETURNS boolean
+    LANGUAGE plpgsql
+    SET enable_seqscan TO 'off'
+    SET enable_bitmapscan TO 'off'
+    AS $$
+begin
+    -- Not by the index of times, which begins with the consumer: in a small table it looks as good.
+    perform from "compat_schema".postroom_inbox
+    where message_key = key_of_message and consumer || '' = by_consumer;
+    if found or not waits then
+        return found;
+    end if;
+    begin
+        insert into "compat_schema".postroom_inbox (handled_at, consumer, message_key, message_id)
+        values (0, by_consumer, key_of_message, '')
+        on conflict (consumer, message_key) do nothing;
+        if found then
+            raise sqlstate 'PRNEW';
+        end if;
+        return true;
+    exception
+        when sqlstate 'PRNEW' then return false;
+    end;
+end
+$$;
+CREATE FUNCTION compat_schema.postroom_wake(asleep regclass, outbox regclass) RETURNS bigint
+    LANGUAGE plpgsql
+    AS $$
+begin
+    -- A transaction that has notified cannot be prepared for a two-phase commit.
+    if current_setting('postroom.quiet', true) = 'on' then
+        return 0;
+    end if;
+    perform setval(asleep, 0);
+    perform pg_notify('postroom-' || cast(cast(outbox as oid) as text), '');
+    return 0;
+end
+$$;
+CREATE SEQUENCE compat_schema.postroom_asleep
+    START WITH 0
+    INCREMENT BY 1
+    MINVALUE 0
+    NO MAXVALUE
+    CACHE 1;
+CREATE TABLE compat_schema.postroom_audit (
+    number bigint NOT NULL,
+    at bigint NOT NULL,
+    actor text NOT NULL,
+    action text NOT NULL,
+    detail text NOT NULL,
+    count bigint NOT NULL
+);
+ALTER TABLE compat_schema.postroom_audit ALTER COLUMN number ADD GENERATED ALWAYS AS IDENTITY (
+    SEQUENCE NAME compat_schema.postroom_audit_number_seq
+    START WITH 1
+    INCREMENT BY 1
+    NO MINVALUE
+    NO MAXVALUE
+    CACHE 1
+);
+CREATE TABLE compat_schema.postroom_cancel (
+    worker text NOT NULL COLLATE pg_catalog."C",
+    fingerprint text NOT NULL COLLATE pg_catalog."C",
+    actor text NOT NULL
+);
+CREATE TABLE compat_schema.postroom_debounce (
+    digest bytea NOT NULL,
+    message_id text NOT NULL COLLATE pg_catalog."C",
+    expires_at bigint NOT NULL
+);
+CREATE TABLE compat_schema.postroom_failure (
+    number bigint NOT NULL,
+    failed_at bigint NOT NULL,
+    attempt integer,
+    message_key bytea NOT NULL,
+    route text NOT NULL COLLATE pg_catalog."C",
+    outcome text NOT NULL COLLATE pg_catalog."C",
+    error text NOT NULL COLLATE pg_catalog."C"
+);
+ALTER TABLE compat_schema.postroom_failure ALTER COLUMN number ADD GENERATED ALWAYS AS IDENTITY (
+    SEQUENCE NAME compat_schema.postroom_failure_number_seq
+    START WITH 1
+    INCREMENT BY 1
+    NO MINVALUE
+    NO MAXVALUE
+    CACHE 1
+);
+CREATE TABLE compat_schema.postroom_inbox (
+    handled_at bigint NOT NULL,
+    consumer text NOT NULL COLLATE pg_catalog."C",
+    message_key bytea NOT NULL,
+    message_id text NOT NULL COLLATE pg_catalog."C"
+)
+WITH (autovacuum_vacuum_scale_factor='0.05', autovacuum_vacuum_insert_scale_factor='0.1');
+CREATE TABLE compat_schema.postroom_lane (
+    route text NOT NULL COLLATE pg_catalog."C",
+    number compat_schema.postroom_lane_number NOT NULL,
+    owner text COLLATE pg_catalog."C",
+    epoch bigint DEFAULT 0 NOT NULL,
+    mark bigint DEFAULT 0 NOT NULL,
+    nudges bigint DEFAULT 0 NOT NULL,
+    orphaned bigint DEFAULT 0 NOT NULL
+)
+WITH (fillfactor='25', autovacuum_vacuum_scale_factor='0', autovacuum_vacuum_threshold='200', autovacuum_vacuum_cost_delay='0');
+CREATE TABLE compat_schema.postroom_outbox (
+    seq bigint NOT NULL,
+    version bigint,
+    due_at bigint,
+    deliver_at bigint,
+    expires_at bigint,
+    created_at bigint DEFAULT (((date_part('epoch'::text, clock_timestamp()) * (1000000)::double precision))::bigint +
+CASE
+    WHEN (pg_sequence_last_value('compat_schema.postroom_asleep'::regclass) > 0) THEN compat_schema.postroom_wake('compat_schema.postroom_asleep'::regclass, 'compat_schema.postroom_outbox'::regclass)
+    ELSE (0)::bigint
+END) NOT NULL,
+    settled_at bigint,
+    attempts integer DEFAULT 0 NOT NULL,
+    lane compat_schema.postroom_lane_number NOT NULL,
+    blocks boolean DEFAULT false NOT NULL,
+    state compat_schema.postroom_state DEFAULT 'ready'::text NOT NULL,
+    id compat_schema.postroom_id NOT NULL,
+    route compat_schema.postroom_route DEFAULT 'default'::text NOT NULL,
+    key compat_schema.postroom_key,
+    type text NOT NULL COLLATE pg_catalog."C",
+    topic text NOT NULL COLLATE pg_catalog."C",
+    content_type text DEFAULT 'application/json'::text NOT NULL COLLATE pg_catalog."C",
+    error text COLLATE pg_catalog."C",
+    headers text DEFAULT '{}'::text NOT NULL COLLATE pg_catalog."C",
+    payload bytea NOT NULL
+)
+WITH (autovacuum_vacuum_scale_factor='0.02', autovacuum_vacuum_threshold='5000', autovacuum_vacuum_insert_scale_factor='0.05', autovacuum_analyze_scale_factor='0.05', autovacuum_vacuum_cost_delay='0');
+CREATE SEQUENCE compat_schema.postroom_place
+    START WITH 1
+    INCREMENT BY 1
+    NO MINVALUE
+    NO MAXVALUE
+    CACHE 1;
+ALTER SEQUENCE compat_schema.postroom_place OWNED BY compat_schema.postroom_outbox.seq;
+CREATE TABLE compat_schema.postroom_position (
+    seq bigint NOT NULL,
+    first_seq bigint NOT NULL
+);
+CREATE TABLE compat_schema.postroom_relay (
+    name text NOT NULL COLLATE pg_catalog."C",
+    seen_at bigint NOT NULL,
+    lease bigint NOT NULL,
+    suspected_at bigint,
+    routes text NOT NULL
+)
+WITH (fillfactor='25', autovacuum_vacuum_scale_factor='0', autovacuum_vacuum_threshold='100', autovacuum_vacuum_cost_delay='0');
+CREATE TABLE compat_schema.postroom_schedule (
+    name text NOT NULL COLLATE pg_catalog."C",
+    consumer text NOT NULL COLLATE pg_catalog."C",
+    expression text NOT NULL COLLATE pg_catalog."C",
+    timezone text NOT NULL COLLATE pg_catalog."C",
+    last_tick bigint,
+    next_tick bigint,
+    created_at bigint NOT NULL,
+    covered_until bigint NOT NULL,
+    revision bigint NOT NULL
+);
+CREATE TABLE compat_schema.postroom_schema (
+    version integer NOT NULL,
+    name text NOT NULL,
+    applied_at bigint NOT NULL
+);
+CREATE TABLE compat_schema.postroom_server (
+    consumer text NOT NULL COLLATE pg_catalog."C",
+    server text NOT NULL,
+    previous text,
+    since bigint NOT NULL
+);
+CREATE TABLE compat_schema.postroom_start (
+    started_at bigint NOT NULL,
+    attempt integer NOT NULL,
+    count integer NOT NULL,
+    consumer text NOT NULL COLLATE pg_catalog."C",
+    message_key bytea NOT NULL,
+    message_id text NOT NULL COLLATE pg_catalog."C"
+);
+CREATE TABLE compat_schema.postroom_unique (
+    digest bytea NOT NULL,
+    expires_at bigint NOT NULL
+);
+CREATE TABLE compat_schema.postroom_version (
+    version bigint NOT NULL,
+    changed_at bigint NOT NULL,
+    gapless boolean NOT NULL,
+    consumer text NOT NULL COLLATE pg_catalog."C",
+    key_hash bytea NOT NULL,
+    key text NOT NULL COLLATE pg_catalog."C"
+)
+WITH (fillfactor='80');
+CREATE TABLE compat_schema.postroom_worker (
+    name text NOT NULL COLLATE pg_catalog."C",
+    seen_at bigint NOT NULL,
+    heartbeats bigint NOT NULL,
+    report text NOT NULL
+);
+ALTER TABLE ONLY compat_schema.postroom_outbox ALTER COLUMN seq SET DEFAULT 
+CASE
+    WHEN (pg_current_xact_id() IS NOT NULL) THEN nextval('compat_schema.postroom_place'::regclass)
+    ELSE NULL::bigint
+END;
+INSERT INTO compat_schema.postroom_audit OVERRIDING SYSTEM VALUE VALUES (1, 1735747200123456, 'Zoë', 'prune', 'sent before 2025-01-01T12:30:00.123456+00:00, inbox before 2025-01-01T13:30:00.123456+00:00 {"sent_before":"2025-01-01T12:30:00.123456+00:00","inbox_before":{"":"2025-01-01T13:30:00.123456+00:00"},"archived":false}', 3);
+INSERT INTO compat_schema.postroom_audit OVERRIDING SYSTEM VALUE VALUES (2, 1735747200123456, 'Zoë', 'prune', 'inbox of billing before 2025-01-01T14:30:00.123456+00:00 {"sent_before":null,"inbox_before":{"billing":"2025-01-01T14:30:00.123456+00:00"},"archived":false}', 1);
+INSERT INTO compat_schema.postroom_audit OVERRIDING SYSTEM VALUE VALUES (3, 1735747200123456, 'Zoë', 'pause', '{"route": "default", "reason": "größere Wartung"}', 1);
+INSERT INTO compat_schema.postroom_audit OVERRIDING SYSTEM VALUE VALUES (4, 1735747200123456, 'Zoë', 'pause', '{"route": "inbox:billing"}', 1);
+INSERT INTO compat_schema.postroom_audit OVERRIDING SYSTEM VALUE VALUES (5, 1735747200123456, 'Zoë', 'pause', '{"route": "inbox:ledger", "reason": "kurz"}', 1);
+INSERT INTO compat_schema.postroom_audit OVERRIDING SYSTEM VALUE VALUES (6, 1735747200123456, 'Zoë', 'resume', '{"route": "inbox:ledger", "reason": "fertig"}', 1);
+INSERT INTO compat_schema.postroom_failure OVERRIDING SYSTEM VALUE VALUES (1, 1735747200123456, NULL, '\xe2e786d179c22293acd375d8ff800c5b9b2468e5a41f442a9aeb3e3b1aa38c06', 'inbox:billing', 'note', 'HTTP 200 from Zürich');
+INSERT INTO compat_schema.postroom_failure OVERRIDING SYSTEM VALUE VALUES (2, 946684800000000, NULL, '\x5f522d90deb3c3245360fcc7b171dc12c348e42184746eb7f0b60e7d4ef74d0e', 'inbox:ledger', 'retry', '["0123abcd", 1735747200.123456, "die B\u00f6rse ist zu", 42.5]');
+INSERT INTO compat_schema.postroom_inbox VALUES (1735740000123456, 'ledger', '\xc3d28474b7af16865c6ae3769cb2a98b46d9fb72d80840dcc63ad0242daf21de', '019421bc-aa7b-7000-8000-16ff27a54c98');
+INSERT INTO compat_schema.postroom_inbox VALUES (1735743600123456, 'billing', '\xd91fbb24809d1367e339b08c4fb888d2918d0755dd8dff039c48581fcf3d97e3', '019421bc-aa7b-7000-8000-4e724e52bbea');
+INSERT INTO compat_schema.postroom_inbox VALUES (1735743600123456, 'ledger', '\xd91fbb24809d1367e339b08c4fb888d2918d0755dd8dff039c48581fcf3d97e3', '019421bc-aa7b-7000-8000-4e724e52bbea');
+INSERT INTO compat_schema.postroom_lane VALUES ('default', 0, NULL, 10, 0, 0, 0);
+INSERT INTO compat_schema.postroom_lane VALUES ('default', 1, NULL, 10, 0, 0, 0);
+INSERT INTO compat_schema.postroom_lane VALUES ('default', 2, NULL, 10, 0, 0, 0);
+INSERT INTO compat_schema.postroom_lane VALUES ('default', 3, NULL, 10, 0, 0, 0);
+INSERT INTO compat_schema.postroom_lane VALUES ('default', 4, NULL, 10, 0, 0, 0);
+INSERT INTO compat_schema.postroom_lane VALUES ('default', 5, NULL, 10, 0, 0, 0);
+INSERT INTO compat_schema.postroom_lane VALUES ('default', 6, NULL, 10, 0, 0, 0);
+INSERT INTO compat_schema.postroom_lane VALUES ('default', 7, NULL, 10, 0, 0, 0);
+INSERT INTO compat_schema.postroom_lane VALUES ('default', 8, NULL, 10, 0, 0, 0);
+INSERT INTO compat_schema.postroom_lane VALUES ('default', 9, NULL, 10, 0, 0, 0);
+INSERT INTO compat_schema.postroom_lane VALUES ('default', 10, NULL, 10, 0, 0, 0);
+INSERT INTO compat_schema.postroom_lane VALUES ('default', 11, NULL, 10, 0, 0, 0);
+INSERT INTO compat_schema.postroom_lane VALUES ('default', 12, NULL, 10, 0, 0, 0);
+INSERT INTO compat_schema.postroom_lane VALUES ('default', 13, NULL, 10, 0, 0, 0);
+INSERT INTO compat_schema.postroom_lane VALUES ('default', 14, NULL, 10, 0, 0, 0);
+INSERT INTO compat_schema.postroom_lane VALUES ('default', 15, NULL, 10, 0, 0, 0);
+INSERT INTO compat_schema.postroom_lane VALUES ('default', 16, NULL, 10, 0, 0, 0);
+INSERT INTO compat_schema.postroom_lane VALUES ('default', 17, NULL, 10, 0, 0, 0);
+INSERT INTO compat_schema.postroom_lane VALUES ('default', 18, NULL, 10, 0, 0, 0);
+INSERT INTO compat_schema.postroom_lane VALUES ('default', 19, NULL, 10, 0, 0, 0);
+INSERT INTO compat_schema.postroom_lane VALUES ('default', 20, NULL, 10, 0, 0, 0);
+INSERT INTO compat_schema.postroom_lane VALUES ('default', 21, NULL, 10, 0, 0, 0);
+INSERT INTO compat_schema.postroom_lane VALUES ('default', 22, NULL, 10, 0, 0, 0);
+INSERT INTO compat_schema.postroom_lane VALUES ('default', 23, NULL, 10, 0, 0, 0);
+INSERT INTO compat_schema.postroom_lane VALUES ('default', 24, NULL, 10, 0, 0, 0);
+INSERT INTO compat_schema.postroom_lane VALUES ('default', 25, NULL, 10, 0, 0, 0);
+INSERT INTO compat_schema.postroom_lane VALUES ('default', 26, NULL, 10, 0, 0, 0);
+INSERT INTO compat_schema.postroom_lane VALUES ('default', 27, NULL, 10, 0, 0, 0);
+INSERT INTO compat_schema.postroom_lane VALUES ('default', 28, NULL, 10, 0, 0, 0);
+INSERT INTO compat_schema.postroom_lane VALUES ('default', 29, NULL, 10, 0, 0, 0);
+INSERT INTO compat_schema.postroom_lane VALUES ('default', 30, NULL, 10, 0, 0, 0);
+INSERT INTO compat_schema.postroom_lane VALUES ('default', 31, NULL, 10, 0, 0, 0);
+INSERT INTO compat_schema.postroom_lane VALUES ('default', 32, NULL, 10, 0, 0, 0);
+INSERT INTO compat_schema.postroom_lane VALUES ('default', 33, NULL, 10, 0, 0, 0);
+INSERT INTO compat_schema.postroom_lane VALUES ('default', 34, NULL, 10, 0, 0, 0);
+INSERT INTO compat_schema.postroom_lane VALUES ('default', 35, NULL, 10, 0, 0, 0);
+INSERT INTO compat_schema.postroom_lane VALUES ('default', 36, NULL, 10, 0, 0, 0);
+INSERT INTO compat_schema.postroom_lane VALUES ('default', 37, NULL, 10, 0, 0, 0);
+INSERT INTO compat_schema.postroom_lane VALUES ('default', 38, NULL, 10, 0, 0, 0);
+INSERT INTO compat_schema.postroom_lane VALUES ('default', 39, NULL, 10, 0, 0, 0);
+INSERT INTO compat_schema.postroom_lane VALUES ('default', 40, NULL, 10, 0, 0, 0);
+INSERT INTO compat_schema.postroom_lane VALUES ('default', 41, NULL, 10, 0, 0, 0);
+INSERT INTO compat_schema.postroom_lane VALUES ('default', 42, NULL, 10, 0, 0, 0);
+INSERT INTO compat_schema.postroom_lane VALUES ('default', 43, NULL, 10, 0, 0, 0);
+INSERT INTO compat_schema.postroom_lane VALUES ('default', 44, NULL, 10, 0, 0, 0);
+INSERT INTO compat_schema.postroom_lane VALUES ('default', 45, NULL, 10, 0, 0, 0);
+INSERT INTO compat_schema.postroom_lane VALUES ('default', 46, NULL, 10, 0, 0, 0);
+INSERT INTO compat_schema.postroom_lane VALUES ('default', 47, NULL, 10, 0, 0, 0);
+INSERT INTO compat_schema.postroom_lane VALUES ('default', 48, NULL, 10, 0, 0, 0);
+INSERT INTO compat_schema.postroom_lane VALUES ('default', 49, NULL, 10, 0, 0, 0);
+INSERT INTO compat_schema.postroom_lane VALUES ('default', 50, NULL, 10, 0, 0, 0);
+INSERT INTO compat_schema.postroom_lane VALUES ('default', 51, NULL, 10, 0, 0, 0);
+INSERT INTO compat_schema.postroom_lane VALUES ('default', 52, NULL, 10, 0, 0, 0);
+INSERT INTO compat_schema.postroom_lane VALUES ('default', 53, NULL, 10, 0, 0, 0);
+INSERT INTO compat_schema.postroom_lane VALUES ('default', 54, NULL, 10, 0, 0, 0);
+INSERT INTO compat_schema.postroom_lane VALUES ('default', 55, NULL, 10, 0, 0, 0);
+INSERT INTO compat_schema.postroom_lane VALUES ('default', 56, NULL, 10, 0, 0, 0);
+INSERT INTO compat_schema.postroom_lane VALUES ('default', 57, NULL, 10, 0, 0, 0);
+INSERT INTO compat_schema.postroom_lane VALUES ('default', 58, NULL, 10, 0, 0, 0);
+INSERT INTO compat_schema.postroom_lane VALUES ('default', 59, NULL, 10, 0, 0, 0);
+INSERT INTO compat_schema.postroom_lane VALUES ('default', 60, NULL, 10, 0, 0, 0);
+INSERT INTO compat_schema.postroom_lane VALUES ('default', 61, NULL, 10, 0, 0, 0);
+INSERT INTO compat_schema.postroom_lane VALUES ('default', 62, NULL, 10, 0, 0, 0);
+INSERT INTO compat_schema.postroom_lane VALUES ('default', 63, NULL, 10, 0, 0, 0);
+INSERT INTO compat_schema.postroom_lane VALUES ('postroom:pause:37a8eec1ce19687d132fe29051dca629d164e2c4958ba141d5f4133a33f0688f', 0, 'Zoë
+größere Wartung
+default', 1735747200123456, 0, 0, 0);
+INSERT INTO compat_schema.postroom_lane VALUES ('postroom:pause:3fa41c7009ea28659d5c77535203c9147c2e9abd02077b691b2fe9cedf20878e', 0, 'Zoë
+
+inbox:billing', 1735747200123456, 0, 0, 0);
+INSERT INTO compat_schema.postroom_lane VALUES ('postroom:pause:c87384e46ec5424ea236c04f7cf4e4c83b00d8059ee005bb4ea044560db7171d', 0, NULL, 1735747200123456, 0, 0, 0);
+INSERT INTO compat_schema.postroom_lane VALUES ('mail', 0, 'mailer', 1, 0, 0, 0);
+INSERT INTO compat_schema.postroom_lane VALUES ('mail', 1, 'mailer', 1, 0, 0, 0);
+INSERT INTO compat_schema.postroom_lane VALUES ('mail', 2, 'mailer', 1, 0, 0, 0);
+INSERT INTO compat_schema.postroom_lane VALUES ('mail', 3, 'mailer', 1, 0, 0, 0);
+INSERT INTO compat_schema.postroom_lane VALUES ('mail', 4, 'mailer', 1, 0, 0, 0);
+INSERT INTO compat_schema.postroom_lane VALUES ('mail', 5, 'mailer', 1, 0, 0, 0);
+INSERT INTO compat_schema.postroom_lane VALUES ('mail', 6, 'mailer', 1, 0, 0, 0);
+INSERT INTO compat_schema.postroom_lane VALUES ('mail', 7, 'mailer', 1, 0, 0, 0);
+INSERT INTO compat_schema.postroom_lane VALUES ('mail', 8, 'mailer', 1, 0, 0, 0);
+INSERT INTO compat_schema.postroom_lane VALUES ('mail', 9, 'mailer', 1, 0, 0, 0);
+INSERT INTO compat_schema.postroom_lane VALUES ('mail', 10, 'mailer', 1, 0, 0, 0);
+INSERT INTO compat_schema.postroom_lane VALUES ('mail', 11, 'mailer', 1, 0, 0, 0);
+INSERT INTO compat_schema.postroom_lane VALUES ('mail', 12, 'mailer', 1, 0, 0, 0);
+INSERT INTO compat_schema.postroom_lane VALUES ('mail', 13, 'mailer', 1, 0, 0, 0);
+INSERT INTO compat_schema.postroom_lane VALUES ('mail', 14, 'mailer', 1, 0, 0, 0);
+INSERT INTO compat_schema.postroom_lane VALUES ('mail', 15, 'mailer', 1, 0, 0, 0);
+INSERT INTO compat_schema.postroom_lane VALUES ('mail', 16, 'mailer', 1, 0, 0, 0);
+INSERT INTO compat_schema.postroom_lane VALUES ('mail', 17, 'mailer', 1, 0, 0, 0);
+INSERT INTO compat_schema.postroom_lane VALUES ('mail', 18, 'mailer', 1, 0, 0, 0);
+INSERT INTO compat_schema.postroom_lane VALUES ('mail', 19, 'mailer', 1, 0, 0, 0);
+INSERT INTO compat_schema.postroom_lane VALUES ('mail', 20, 'mailer', 1, 0, 0, 0);
+INSERT INTO compat_schema.postroom_lane VALUES ('mail', 21, 'mailer', 1, 0, 0, 0);
+INSERT INTO compat_schema.postroom_lane VALUES ('mail', 22, 'mailer', 1, 0, 0, 0);
+INSERT INTO compat_schema.postroom_lane VALUES ('mail', 23, 'mailer', 1, 0, 0, 0);
+INSERT INTO compat_schema.postroom_lane VALUES ('mail', 24, 'mailer', 1, 0, 0, 0);
+INSERT INTO compat_schema.postroom_lane VALUES ('mail', 25, 'mailer', 1, 0, 0, 0);
+INSERT INTO compat_schema.postroom_lane VALUES ('mail', 26, 'mailer', 1, 0, 0, 0);
+INSERT INTO compat_schema.postroom_lane VALUES ('mail', 27, 'mailer', 1, 0, 0, 0);
+INSERT INTO compat_schema.postroom_lane VALUES ('mail', 28, 'mailer', 1, 0, 0, 0);
+INSERT INTO compat_schema.postroom_lane VALUES ('mail', 29, 'mailer', 1, 0, 0, 0);
+INSERT INTO compat_schema.postroom_lane VALUES ('mail', 30, 'mailer', 1, 0, 0, 0);
+INSERT INTO compat_schema.postroom_lane VALUES ('mail', 31, 'mailer', 1, 0, 0, 0);
+INSERT INTO compat_schema.postroom_lane VALUES ('mail', 32, 'mailer', 1, 0, 0, 0);
+INSERT INTO compat_schema.postroom_lane VALUES ('mail', 33, 'mailer', 1, 0, 0, 0);
+INSERT INTO compat_schema.postroom_lane VALUES ('mail', 34, 'mailer', 1, 0, 0, 0);
+INSERT INTO compat_schema.postroom_lane VALUES ('mail', 35, 'mailer', 1, 0, 0, 0);
+INSERT INTO compat_schema.postroom_lane VALUES ('mail', 36, 'mailer', 1, 0, 0, 0);
+INSERT INTO compat_schema.postroom_lane VALUES ('mail', 37, 'mailer', 1, 0, 0, 0);
+INSERT INTO compat_schema.postroom_lane VALUES ('mail', 38, 'mailer', 1, 0, 0, 0);
+INSERT INTO compat_schema.postroom_lane VALUES ('mail', 39, 'mailer', 1, 0, 0, 0);
+INSERT INTO compat_schema.postroom_lane VALUES ('mail', 40, 'mailer', 1, 0, 0, 0);
+INSERT INTO compat_schema.postroom_lane VALUES ('mail', 41, 'mailer', 1, 0, 0, 0);
+INSERT INTO compat_schema.postroom_lane VALUES ('mail', 42, 'mailer', 1, 0, 0, 0);
+INSERT INTO compat_schema.postroom_lane VALUES ('mail', 43, 'mailer', 1, 0, 0, 0);
+INSERT INTO compat_schema.postroom_lane VALUES ('mail', 44, 'mailer', 1, 0, 0, 0);
+INSERT INTO compat_schema.postroom_lane VALUES ('mail', 45, 'mailer', 1, 0, 0, 0);
+INSERT INTO compat_schema.postroom_lane VALUES ('mail', 46, 'mailer', 1, 0, 0, 0);
+INSERT INTO compat_schema.postroom_lane VALUES ('mail', 47, 'mailer', 1, 0, 0, 0);
+INSERT INTO compat_schema.postroom_lane VALUES ('mail', 48, 'mailer', 1, 0, 0, 0);
+INSERT INTO compat_schema.postroom_lane VALUES ('mail', 49, 'mailer', 1, 0, 0, 0);
+INSERT INTO compat_schema.postroom_lane VALUES ('mail', 50, 'mailer', 1, 0, 0, 0);
+INSERT INTO compat_schema.postroom_lane VALUES ('mail', 51, 'mailer', 1, 0, 0, 0);
+INSERT INTO compat_schema.postroom_lane VALUES ('mail', 52, 'mailer', 1, 0, 0, 0);
+INSERT INTO compat_schema.postroom_lane VALUES ('mail', 53, 'mailer', 1, 0, 0, 0);
+INSERT INTO compat_schema.postroom_lane VALUES ('mail', 54, 'mailer', 1, 0, 0, 0);
+INSERT INTO compat_schema.postroom_lane VALUES ('mail', 55, 'mailer', 1, 0, 0, 0);
+INSERT INTO compat_schema.postroom_lane VALUES ('mail', 56, 'mailer', 1, 0, 0, 0);
+INSERT INTO compat_schema.postroom_lane VALUES ('mail', 57, 'mailer', 1, 0, 0, 0);
+INSERT INTO compat_schema.postroom_lane VALUES ('mail', 58, 'mailer', 1, 0, 0, 0);
+INSERT INTO compat_schema.postroom_lane VALUES ('mail', 59, 'mailer', 1, 0, 0, 0);
+INSERT INTO compat_schema.postroom_lane VALUES ('mail', 60, 'mailer', 1, 0, 0, 0);
+INSERT INTO compat_schema.postroom_lane VALUES ('mail', 61, 'mailer', 1, 0, 0, 0);
+INSERT INTO compat_schema.postroom_lane VALUES ('mail', 62, 'mailer', 1, 0, 0, 0);
+INSERT INTO compat_schema.postroom_lane VALUES ('mail', 63, 'mailer', 1, 0, 0, 0);
+INSERT INTO compat_schema.postroom_outbox VALUES (2, NULL, NULL, NULL, NULL, 1735736400123456, 1735736400123456, 0, 28, false, 'sent', '019421bc-aa7b-7000-8000-3c1a248706d9', 'default', NULL, 'shop.order-placed', 'orders', 'application/x-order', NULL, '{"name":"forgotten-by-all","note":"grüß \"dich\""}', '\x00ff80666f72676f7474656e2d62792d616c6c');
+INSERT INTO compat_schema.postroom_outbox VALUES (3, NULL, NULL, NULL, NULL, 1735740000123456, 1735740000123456, 0, 28, false, 'sent', '019421bc-aa7b-7000-8000-16ff27a54c98', 'default', NULL, 'shop.order-placed', 'orders', 'application/x-order', NULL, '{"name":"forgotten-by-billing","note":"grüß \"dich\""}', '\x00ff80666f72676f7474656e2d62792d62696c6c696e67');
+INSERT INTO compat_schema.postroom_outbox VALUES (4, NULL, NULL, NULL, NULL, 1735743600123456, 1735743600123456, 0, 12, false, 'sent', '019421bc-aa7b-7000-8000-4e724e52bbea', 'default', NULL, 'shop.order-placed', 'orders', 'application/x-order', NULL, '{"name":"handled","note":"grüß \"dich\""}', '\x00ff8068616e646c6564');
+INSERT INTO compat_schema.postroom_outbox VALUES (5, NULL, NULL, NULL, NULL, 1735747200123456, 1735747200123456, 0, 41, false, 'sent', '019421bc-aa7b-7000-8000-76f75e6129fe', 'default', NULL, 'shop.order-placed', 'orders', 'application/x-order', NULL, '{"name":"lost","note":"grüß \"dich\""}', '\x00ff806c6f7374');
+INSERT INTO compat_schema.postroom_outbox VALUES (6, NULL, NULL, NULL, NULL, 1735747200123456, NULL, 0, 4, false, 'ready', '019421bc-aa7b-7000-8000-2cc23bca0ef8', 'default', NULL, 'shop.order-placed', 'orders', 'application/x-order', NULL, '{"name":"behind-the-route","note":"grüß \"dich\""}', '\x00ff80626568696e642d7468652d726f757465');
+INSERT INTO compat_schema.postroom_outbox VALUES (7, NULL, NULL, NULL, NULL, 1735747200123456, NULL, 0, 0, false, 'ready', '019421bc-aa7b-7000-8000-89cfa92cd574', 'inbox:billing', NULL, 'shop.order-placed', 'orders', 'application/x-order', NULL, '{"name":"behind-the-consumer","note":"grüß \"dich\""}', '\x00ff80626568696e642d7468652d636f6e73756d6572');
+INSERT INTO compat_schema.postroom_relay VALUES ('mailer', 1735747200123456, 3600000000, NULL, '{"mail": 1}');
+INSERT INTO compat_schema.postroom_schema VALUES (1, '0001_first_tables', 1735732800123456);
+INSERT INTO compat_schema.postroom_schema VALUES (2, '0002_orphaned_count', 1735732800123456);
+INSERT INTO compat_schema.postroom_schema VALUES (-3, '0003_failures', 1735732800123456);
+INSERT INTO compat_schema.postroom_schema VALUES (-4, '0004_sent_key_index', 1735732800123456);
+INSERT INTO compat_schema.postroom_schema VALUES (-5, '0005_positions', 1735732800123456);
+INSERT INTO compat_schema.postroom_schema VALUES (-6, '0006_servers', 1735732800123456);
+INSERT INTO compat_schema.postroom_schema VALUES (-7, '0007_unique_and_schedules', 1735732800123456);
+INSERT INTO compat_schema.postroom_schema VALUES (-8, '0008_workers', 1735732800123456);
+INSERT INTO compat_schema.postroom_schema VALUES (-9, '0009_due_order_index', 1735732800123456);
+INSERT INTO compat_schema.postroom_version VALUES (7776000000000, 1735747200123456, true, '', '\x0c95c7ece1ce1a9750275ef1c6d7ad6b278f70d66592207783ffe7d58474cc01', 'billing');
+INSERT INTO compat_schema.postroom_version VALUES (1735747200123456, 1735747200123456, true, '', '\x1fde35425780fe0605df9089a9671774743cc76dcadcc8d38247029ee63afa0e', '\x00rate:billing');
+SELECT pg_catalog.setval('compat_schema.postroom_asleep', 0, false);
+SELECT pg_catalog.setval('compat_schema.postroom_audit_number_seq', 6, true);
+SELECT pg_catalog.setval('compat_schema.postroom_failure_number_seq', 2, true);
+SELECT pg_catalog.setval('compat_schema.postroom_place', 7, true);
+ALTER TABLE ONLY compat_schema.postroom_audit
+    ADD CONSTRAINT postroom_audit_pkey PRIMARY KEY (number);
+ALTER TABLE ONLY compat_schema.postroom_cancel
+    ADD CONSTRAINT postroom_cancel_pkey PRIMARY KEY (worker, fingerprint);
+ALTER TABLE ONLY compat_schema.postroom_debounce
+    ADD CONSTRAINT postroom_debounce_pkey PRIMARY KEY (digest);
+ALTER TABLE ONLY compat_schema.postroom_failure
+    ADD CONSTRAINT postroom_failure_pkey PRIMARY KEY (number);
+ALTER TABLE ONLY compat_schema.postroom_inbox
+    ADD CONSTRAINT postroom_inbox_pkey PRIMARY KEY (message_key, consumer);
+ALTER TABLE ONLY compat_schema.postroom_lane
+    ADD CONSTRAINT postroom_lane_pkey PRIMARY KEY (route, number);
+ALTER TABLE ONLY compat_schema.postroom_outbox
+    ADD CONSTRAINT postroom_outbox_id_route_key UNIQUE (id, route) WITH (fillfactor='45');
+ALTER TABLE ONLY compat_schema.postroom_outbox
+    ADD CONSTRAINT postroom_outbox_pkey PRIMARY KEY (seq) WITH (fillfactor='45');
+ALTER TABLE ONLY compat_schema.postroom_position
+    ADD CONSTRAINT postroom_position_pkey PRIMARY KEY (seq);
+ALTER TABLE ONLY compat_schema.postroom_relay
+    ADD CONSTRAINT postroom_relay_pkey PRIMARY KEY (name);
+ALTER TABLE ONLY compat_schema.postroom_schedule
+    ADD CONSTRAINT postroom_schedule_pkey PRIMARY KEY (consumer, name);
+ALTER TABLE ONLY compat_schema.postroom_schema
+    ADD CONSTRAINT postroom_schema_pkey PRIMARY KEY (version);
+ALTER TABLE ONLY compat_schema.postroom_server
+    ADD CONSTRAINT postroom_server_pkey PRIMARY KEY (consumer);
+ALTER TABLE ONLY compat_schema.postroom_start
+    ADD CONSTRAINT postroom_start_pkey PRIMARY KEY (consumer, message_key);
+ALTER TABLE ONLY compat_schema.postroom_unique
+    ADD CONSTRAINT postroom_unique_pkey PRIMARY KEY (digest);
+ALTER TABLE ONLY compat_schema.postroom_version
+    ADD CONSTRAINT postroom_version_pkey PRIMARY KEY (consumer, key_hash);
+ALTER TABLE ONLY compat_schema.postroom_worker
+    ADD CONSTRAINT postroom_worker_pkey PRIMARY KEY (name);
+CREATE INDEX postroom_debounce_expiry ON compat_schema.postroom_debounce USING btree (expires_at);
+CREATE INDEX postroom_failure_failed ON compat_schema.postroom_failure USING btree (failed_at);
+CREATE INDEX postroom_failure_message ON compat_schema.postroom_failure USING btree (message_key);
+CREATE INDEX postroom_inbox_handled ON compat_schema.postroom_inbox USING btree (consumer, handled_at);
+CREATE INDEX postroom_outbox_blockers ON compat_schema.postroom_outbox USING btree (hashtextextended((key)::text, (0)::bigint), ((seq + 0))) WHERE (blocks AND (key IS NOT NULL));
+CREATE INDEX postroom_outbox_dead ON compat_schema.postroom_outbox USING btree (seq) WHERE ((state)::text = 'dead'::text);
+CREATE INDEX postroom_outbox_due ON compat_schema.postroom_outbox USING btree (route, lane, due_at, ((state)::compat_schema.postroom_delayed_state)) WHERE (due_at IS NOT NULL);
+CREATE INDEX postroom_outbox_due_order ON compat_schema.postroom_outbox USING btree (state, route, lane, due_at, seq) WHERE ((due_at IS NOT NULL) AND ((state)::text = ANY (ARRAY['scheduled'::text, 'waiting'::text])));
+CREATE INDEX postroom_outbox_parked ON compat_schema.postroom_outbox USING btree (route, lane, expires_at) WHERE ((settled_at IS NOT NULL) AND blocks AND (expires_at IS NOT NULL));
+CREATE INDEX postroom_outbox_ready ON compat_schema.postroom_outbox USING btree (route, lane, ((seq + 0))) WHERE ((state)::text = 'ready'::text);
+CREATE INDEX postroom_outbox_sent ON compat_schema.postroom_outbox USING btree (settled_at) WHERE ((state)::text = 'sent'::text);
+CREATE INDEX postroom_outbox_sent_key ON compat_schema.postroom_outbox USING btree (((seq / 4096)), hashtextextended((key)::text, (0)::bigint)) WHERE (((state)::text = 'sent'::text) AND (key IS NOT NULL));
+CREATE INDEX postroom_outbox_stored ON compat_schema.postroom_outbox USING btree (hashtextextended((key)::text, hashtextextended((route)::text, (0)::bigint)), ((blocks OR ((state)::text = 'ready'::text))), ((seq + 0))) WHERE (starts_with((route)::text, 'inbox:'::text) AND (key IS NOT NULL) AND (blocks OR ((state)::text <> ALL (ARRAY['sent'::text, 'dead'::text]))));
+CREATE INDEX postroom_start_started ON compat_schema.postroom_start USING btree (started_at);
+CREATE INDEX postroom_unique_expiry ON compat_schema.postroom_unique USING btree (expires_at);
+CREATE INDEX postroom_version_changed ON compat_schema.postroom_version USING btree (changed_at) WHERE (NOT gapless);

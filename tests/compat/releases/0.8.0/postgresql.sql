@@ -1,0 +1,465 @@
+SELECT pg_catalog.set_config('search_path', '', false);
+CREATE SCHEMA compat_schema;
+CREATE DOMAIN compat_schema.postroom_delayed_state AS text COLLATE pg_catalog."C"
+	CONSTRAINT postroom_delayed_state_check CHECK ((VALUE = ANY (ARRAY['scheduled'::text, 'waiting'::text])));
+CREATE DOMAIN compat_schema.postroom_id AS text COLLATE pg_catalog."C"
+	CONSTRAINT postroom_id_check CHECK (((octet_length(VALUE) >= 1) AND (octet_length(VALUE) <= 255)));
+CREATE DOMAIN compat_schema.postroom_key AS text COLLATE pg_catalog."C"
+	CONSTRAINT postroom_key_check CHECK ((octet_length(VALUE) <= 1024));
+CREATE DOMAIN compat_schema.postroom_lane_number AS smallint
+	CONSTRAINT postroom_lane_number_check CHECK (((VALUE >= 0) AND (VALUE <= 63)));
+CREATE DOMAIN compat_schema.postroom_route AS text COLLATE pg_catalog."C"
+	CONSTRAINT postroom_route_check CHECK ((octet_length(VALUE) <= 255));
+CREATE DOMAIN compat_schema.postroom_state AS text COLLATE pg_catalog."C"
+	CONSTRAINT postroom_state_check CHECK ((VALUE = ANY (ARRAY['scheduled'::text, 'ready'::text, 'waiting'::text, 'held'::text, 'sent'::text, 'dead'::text])));
+CREATE FUNCTION compat_schema.postroom_behind(stored_route text, stored_key text) RETURNS boolean
+    LANGUAGE plpgsql STABLE
+    SET enable_seqscan TO 'off'
+    SET enable_bitmapscan TO 'off'
+    AS $$
+begin
+    perform from "compat_schema".postroom_outbox as stored
+    where starts_with(stored.route, 'inbox:')
+        and (stored.blocks or stored.state not in ('sent', 'dead'))
+        and hashtextextended(stored.key, hashtextextended(stored.route, 0))
+            = hashtextextended(stored_key, hashtextextended(stored_route, 0))
+        and (stored.blocks or stored.state = 'ready')
+        and stored.route || '' = stored_route and stored.key = stored_key
+    order by stored.seq + 0 limit 1;
+    return found;
+end
+$$;
+CREATE FUNCTION compat_schema.postroom_seen(by_consumer text, key_of_message bytea, waits boolean) RETURNS boolean
+    LANGUAGE plpgsql
+    SET enable_seqscan TO 'off'
+    SET enable_bitmapscan TO 'off'
+    AS $$
+begin
+    -- Not by the index of times, which begins with the consumer: in a small table it looks as good.
+    perform from "compat_schema".postroom_inbox
+    where message_key = key_of_message and consumer || '' = by_consumer;
+    if found or not waits then
+        return found;
+    end if;
+    begin
+        insert into "compat_schema".postroom_inbox (handled_at, consumer, message_key, message_id)
+        values (0, by_consumer, key_of_message, '')
+        on conflict (consumer, message_key) do nothing;
+        if found then
+            raise sqlstate 'PRNEW';
+        end if;
+        return true;
+    exception
+        when sqlstate 'PRNEW' then return false;
+    end;
+end
+$$;
+CREATE FUNCTION compat_schema.postroom_wake(asleep regclass, outbox regclass) RETURNS bigint
+    LANGUAGE plpgsql
+    AS $$
+begin
+    -- A transaction that has notified cannot be prepared for a two-phase commit.
+    if current_setting('postroom.quiet', true) = 'on' then
+        return 0;
+    end if;
+    perform setval(asleep, 0);
+    perform pg_notify('postroom-' || cast(cast(outbox as oid) as text), '');
+    return 0;
+end
+$$;
+CREATE SEQUENCE compat_schema.postroom_asleep
+    START WITH 0
+    INCREMENT BY 1
+    MINVALUE 0
+    NO MAXVALUE
+    CACHE 1;
+CREATE TABLE compat_schema.postroom_audit (
+    number bigint NOT NULL,
+    at bigint NOT NULL,
+    actor text NOT NULL,
+    action text NOT NULL,
+    detail text NOT NULL,
+    count bigint NOT NULL
+);
+ALTER TABLE compat_schema.postroom_audit ALTER COLUMN number ADD GENERATED ALWAYS AS IDENTITY (
+    SEQUENCE NAME compat_schema.postroom_audit_number_seq
+    START WITH 1
+    INCREMENT BY 1
+    NO MINVALUE
+    NO MAXVALUE
+    CACHE 1
+);
+CREATE TABLE compat_schema.postroom_cancel (
+    worker text NOT NULL COLLATE pg_catalog."C",
+    fingerprint text NOT NULL COLLATE pg_catalog."C",
+    actor text NOT NULL
+);
+CREATE TABLE compat_schema.postroom_debounce (
+    digest bytea NOT NULL,
+    message_id text NOT NULL COLLATE pg_catalog."C",
+    expires_at bigint NOT NULL
+);
+CREATE TABLE compat_schema.postroom_failure (
+    number bigint NOT NULL,
+    failed_at bigint NOT NULL,
+    attempt integer,
+    message_key bytea NOT NULL,
+    route text NOT NULL COLLATE pg_catalog."C",
+    outcome text NOT NULL COLLATE pg_catalog."C",
+    error text NOT NULL COLLATE pg_catalog."C"
+);
+ALTER TABLE compat_schema.postroom_failure ALTER COLUMN number ADD GENERATED ALWAYS AS IDENTITY (
+    SEQUENCE NAME compat_schema.postroom_failure_number_seq
+    START WITH 1
+    INCREMENT BY 1
+    NO MINVALUE
+    NO MAXVALUE
+    CACHE 1
+);
+CREATE TABLE compat_schema.postroom_inbox (
+    handled_at bigint NOT NULL,
+    consumer text NOT NULL COLLATE pg_catalog."C",
+    message_key bytea NOT NULL,
+    message_id text NOT NULL COLLATE pg_catalog."C"
+)
+WITH (autovacuum_vacuum_scale_factor='0.05', autovacuum_vacuum_insert_scale_factor='0.1');
+CREATE TABLE compat_schema.postroom_lane (
+    route text NOT NULL COLLATE pg_catalog."C",
+    number compat_schema.postroom_lane_number NOT NULL,
+    owner text COLLATE pg_catalog."C",
+    epoch bigint DEFAULT 0 NOT NULL,
+    mark bigint DEFAULT 0 NOT NULL,
+    nudges bigint DEFAULT 0 NOT NULL,
+    orphaned bigint DEFAULT 0 NOT NULL
+)
+WITH (fillfactor='25', autovacuum_vacuum_scale_factor='0', autovacuum_vacuum_threshold='200', autovacuum_vacuum_cost_delay='0');
+CREATE TABLE compat_schema.postroom_outbox (
+    seq bigint NOT NULL,
+    version bigint,
+    due_at bigint,
+    deliver_at bigint,
+    expires_at bigint,
+    created_at bigint DEFAULT (((date_part('epoch'::text, clock_timestamp()) * (1000000)::double precision))::bigint +
+CASE
+    WHEN (pg_sequence_last_value('compat_schema.postroom_asleep'::regclass) > 0) THEN compat_schema.postroom_wake('compat_schema.postroom_asleep'::regclass, 'compat_schema.postroom_outbox'::regclass)
+    ELSE (0)::bigint
+END) NOT NULL,
+    settled_at bigint,
+    attempts integer DEFAULT 0 NOT NULL,
+    lane compat_schema.postroom_lane_number NOT NULL,
+    blocks boolean DEFAULT false NOT NULL,
+    state compat_schema.postroom_state DEFAULT 'ready'::text NOT NULL,
+    id compat_schema.postroom_id NOT NULL,
+    route compat_schema.postroom_route DEFAULT 'default'::text NOT NULL,
+    key compat_schema.postroom_key,
+    type text NOT NULL COLLATE pg_catalog."C",
+    topic text NOT NULL COLLATE pg_catalog."C",
+    content_type text DEFAULT 'application/json'::text NOT NULL COLLATE pg_catalog."C",
+    error text COLLATE pg_catalog."C",
+    headers text DEFAULT '{}'::text NOT NULL COLLATE pg_catalog."C",
+    payload bytea NOT NULL
+)
+WITH (autovacuum_vacuum_scale_factor='0.02', autovacuum_vacuum_threshold='5000', autovacuum_vacuum_insert_scale_factor='0.05', autovacuum_analyze_scale_factor='0.05', autovacuum_vacuum_cost_delay='0');
+CREATE SEQUENCE compat_schema.postroom_place
+    START WITH 1
+    INCREMENT BY 1
+    NO MINVALUE
+    NO MAXVALUE
+    CACHE 1;
+ALTER SEQUENCE compat_schema.postroom_place OWNED BY compat_schema.postroom_outbox.seq;
+CREATE TABLE compat_schema.postroom_position (
+    seq bigint NOT NULL,
+    first_seq bigint NOT NULL
+);
+CREATE TABLE compat_schema.postroom_relay (
+    name text NOT NULL COLLATE pg_catalog."C",
+    seen_at bigint NOT NULL,
+    lease bigint NOT NULL,
+    suspected_at bigint,
+    routes text NOT NULL
+)
+WITH (fillfactor='25', autovacuum_vacuum_scale_factor='0', autovacuum_vacuum_threshold='100', autovacuum_vacuum_cost_delay='0');
+CREATE TABLE compat_schema.postroom_schedule (
+    name text NOT NULL COLLATE pg_catalog."C",
+    consumer text NOT NULL COLLATE pg_catalog."C",
+    expression text NOT NULL COLLATE pg_catalog."C",
+    timezone text NOT NULL COLLATE pg_catalog."C",
+    last_tick bigint,
+    next_tick bigint,
+    created_at bigint NOT NULL,
+    covered_until bigint NOT NULL,
+    revision bigint NOT NULL
+);
+CREATE TABLE compat_schema.postroom_schema (
+    version integer NOT NULL,
+    name text NOT NULL,
+    applied_at bigint NOT NULL
+);
+CREATE TABLE compat_schema.postroom_server (
+    consumer text NOT NULL COLLATE pg_catalog."C",
+    server text NOT NULL,
+    previous text,
+    since bigint NOT NULL
+);
+CREATE TABLE compat_schema.postroom_start (
+    started_at bigint NOT NULL,
+    attempt integer NOT NULL,
+    count integer NOT NULL,
+    consumer text NOT NULL COLLATE pg_catalog."C",
+    message_key bytea NOT NULL,
+    message_id text NOT NULL COLLATE pg_catalog."C"
+);
+CREATE TABLE compat_schema.postroom_unique (
+    digest bytea NOT NULL,
+    expires_at bigint NOT NULL
+);
+CREATE TABLE compat_schema.postroom_version (
+    version bigint NOT NULL,
+    changed_at bigint NOT NULL,
+    gapless boolean NOT NULL,
+    consumer text NOT NULL COLLATE pg_catalog."C",
+    key_hash bytea NOT NULL,
+    key text NOT NULL COLLATE pg_catalog."C"
+)
+WITH (fillfactor='80');
+CREATE TABLE compat_schema.postroom_worker (
+    name text NOT NULL COLLATE pg_catalog."C",
+    seen_at bigint NOT NULL,
+    heartbeats bigint NOT NULL,
+    report text NOT NULL
+);
+ALTER TABLE ONLY compat_schema.postroom_outbox ALTER COLUMN seq SET DEFAULT 
+CASE
+    WHEN (pg_current_xact_id() IS NOT NULL) THEN nextval('compat_schema.postroom_place'::regclass)
+    ELSE NULL::bigint
+END;
+INSERT INTO compat_schema.postroom_audit OVERRIDING SYSTEM VALUE VALUES (1, 1735732801123456, 'Zoë', 'discard', '{"ids": ["019421bc-aa7b-7000-8000-1fcc4b37141c"]}', 2);
+INSERT INTO compat_schema.postroom_audit OVERRIDING SYSTEM VALUE VALUES (2, 1735732801123456, 'Zoë', 'replay', '{"states": ["sent"], "ids": ["019421bc-aa7b-7000-8000-ae94da4c1a6f"], "route": "default", "positions_kept": true}', 1);
+INSERT INTO compat_schema.postroom_failure OVERRIDING SYSTEM VALUE VALUES (1, 1735732801123456, 1, '\x234154d65084a7131a96a58eb5c4bfd1ae362f1a2bcfcc37bfa31ec69b7b60f0', 'default', 'retry', 'später');
+INSERT INTO compat_schema.postroom_failure OVERRIDING SYSTEM VALUE VALUES (2, 1735732801123456, NULL, '\x234154d65084a7131a96a58eb5c4bfd1ae362f1a2bcfcc37bfa31ec69b7b60f0', 'inbox:billing', 'dead', 'ungültig');
+INSERT INTO compat_schema.postroom_inbox VALUES (1735732800123456, 'billing', '\x8d6da623402b7d4431dcb06f6e8cd15dcf740e0ee118c14c8f9faf7123cdbaf3', '019421bc-aa7b-7000-8000-7afbb3347fb7');
+INSERT INTO compat_schema.postroom_inbox VALUES (1735732801123456, 'billing', '\x6f9673d120a25782d92221930109f1ab9770be25aa5e754f2d18c51f71d717bd', '019421bc-aa7b-7000-8000-1fcc4b37141c');
+INSERT INTO compat_schema.postroom_inbox VALUES (1735732801123456, 'billing', '\x678e63e1a20fd2823e20c5d64e5d7ee9dc5387cc33ea2b1f5663901bd35da158', 'fremd-ü');
+INSERT INTO compat_schema.postroom_inbox VALUES (1735732801123456, 'ledger', '\x74fcb1a8402741777018e57b01c7cf8b0910932d94f48e7e98d20aa829948276', '019421bc-aa7b-7000-8000-12ddae32c9fd');
+INSERT INTO compat_schema.postroom_lane VALUES ('default', 0, 'killed', 1, 0, 0, 0);
+INSERT INTO compat_schema.postroom_lane VALUES ('default', 1, 'killed', 1, 0, 0, 0);
+INSERT INTO compat_schema.postroom_lane VALUES ('default', 2, 'killed', 1, 0, 0, 0);
+INSERT INTO compat_schema.postroom_lane VALUES ('default', 3, 'killed', 1, 0, 0, 0);
+INSERT INTO compat_schema.postroom_lane VALUES ('default', 4, 'killed', 1, 0, 0, 0);
+INSERT INTO compat_schema.postroom_lane VALUES ('default', 5, 'killed', 1, 0, 0, 0);
+INSERT INTO compat_schema.postroom_lane VALUES ('default', 6, 'killed', 1, 0, 0, 0);
+INSERT INTO compat_schema.postroom_lane VALUES ('default', 7, 'killed', 1, 0, 0, 0);
+INSERT INTO compat_schema.postroom_lane VALUES ('default', 8, 'killed', 1, 0, 0, 0);
+INSERT INTO compat_schema.postroom_lane VALUES ('default', 9, 'killed', 1, 0, 0, 0);
+INSERT INTO compat_schema.postroom_lane VALUES ('default', 10, 'killed', 1, 0, 0, 0);
+INSERT INTO compat_schema.postroom_lane VALUES ('default', 11, 'killed', 1, 0, 0, 0);
+INSERT INTO compat_schema.postroom_lane VALUES ('default', 12, 'killed', 1, 0, 0, 0);
+INSERT INTO compat_schema.postroom_lane VALUES ('default', 13, 'killed', 1, 0, 0, 0);
+INSERT INTO compat_schema.postroom_lane VALUES ('default', 14, 'killed', 1, 0, 0, 0);
+INSERT INTO compat_schema.postroom_lane VALUES ('default', 15, 'killed', 1, 0, 0, 0);
+INSERT INTO compat_schema.postroom_lane VALUES ('default', 16, 'killed', 1, 0, 0, 0);
+INSERT INTO compat_schema.postroom_lane VALUES ('default', 17, 'killed', 1, 0, 0, 0);
+INSERT INTO compat_schema.postroom_lane VALUES ('default', 18, 'killed', 1, 0, 0, 0);
+INSERT INTO compat_schema.postroom_lane VALUES ('default', 19, 'killed', 1, 0, 0, 0);
+INSERT INTO compat_schema.postroom_lane VALUES ('default', 20, 'killed', 1, 0, 0, 0);
+INSERT INTO compat_schema.postroom_lane VALUES ('default', 21, 'killed', 1, 0, 0, 0);
+INSERT INTO compat_schema.postroom_lane VALUES ('default', 22, 'killed', 1, 0, 0, 0);
+INSERT INTO compat_schema.postroom_lane VALUES ('default', 23, 'killed', 1, 0, 0, 0);
+INSERT INTO compat_schema.postroom_lane VALUES ('default', 24, 'killed', 1, 0, 0, 0);
+INSERT INTO compat_schema.postroom_lane VALUES ('default', 25, 'killed', 1, 0, 0, 0);
+INSERT INTO compat_schema.postroom_lane VALUES ('default', 26, 'killed', 1, 0, 0, 0);
+INSERT INTO compat_schema.postroom_lane VALUES ('default', 27, 'killed', 1, 0, 0, 0);
+INSERT INTO compat_schema.postroom_lane VALUES ('default', 28, 'killed', 1, 0, 0, 0);
+INSERT INTO compat_schema.postroom_lane VALUES ('default', 29, 'killed', 1, 0, 0, 0);
+INSERT INTO compat_schema.postroom_lane VALUES ('default', 30, 'killed', 1, 0, 0, 0);
+INSERT INTO compat_schema.postroom_lane VALUES ('default', 31, 'killed', 1, 0, 0, 0);
+INSERT INTO compat_schema.postroom_lane VALUES ('default', 32, 'killed', 1, 0, 0, 0);
+INSERT INTO compat_schema.postroom_lane VALUES ('default', 33, 'killed', 1, 0, 0, 0);
+INSERT INTO compat_schema.postroom_lane VALUES ('default', 34, 'killed', 1, 0, 0, 0);
+INSERT INTO compat_schema.postroom_lane VALUES ('default', 35, 'killed', 1, 0, 0, 0);
+INSERT INTO compat_schema.postroom_lane VALUES ('default', 36, 'killed', 1, 0, 0, 0);
+INSERT INTO compat_schema.postroom_lane VALUES ('default', 37, 'killed', 1, 0, 0, 0);
+INSERT INTO compat_schema.postroom_lane VALUES ('default', 38, 'killed', 1, 0, 0, 0);
+INSERT INTO compat_schema.postroom_lane VALUES ('default', 39, 'killed', 1, 0, 0, 0);
+INSERT INTO compat_schema.postroom_lane VALUES ('default', 40, 'killed', 1, 0, 0, 0);
+INSERT INTO compat_schema.postroom_lane VALUES ('default', 41, 'killed', 1, 0, 0, 0);
+INSERT INTO compat_schema.postroom_lane VALUES ('default', 42, 'killed', 1, 0, 0, 0);
+INSERT INTO compat_schema.postroom_lane VALUES ('default', 43, 'killed', 1, 0, 0, 0);
+INSERT INTO compat_schema.postroom_lane VALUES ('default', 44, 'killed', 1, 0, 0, 0);
+INSERT INTO compat_schema.postroom_lane VALUES ('default', 45, 'killed', 1, 0, 0, 0);
+INSERT INTO compat_schema.postroom_lane VALUES ('default', 46, 'killed', 1, 0, 0, 0);
+INSERT INTO compat_schema.postroom_lane VALUES ('default', 47, 'killed', 1, 0, 0, 0);
+INSERT INTO compat_schema.postroom_lane VALUES ('default', 48, 'killed', 1, 0, 0, 0);
+INSERT INTO compat_schema.postroom_lane VALUES ('default', 49, 'killed', 1, 0, 0, 0);
+INSERT INTO compat_schema.postroom_lane VALUES ('default', 50, 'killed', 1, 0, 0, 0);
+INSERT INTO compat_schema.postroom_lane VALUES ('default', 51, 'killed', 1, 0, 0, 0);
+INSERT INTO compat_schema.postroom_lane VALUES ('default', 52, 'killed', 1, 0, 0, 0);
+INSERT INTO compat_schema.postroom_lane VALUES ('default', 53, 'killed', 1, 0, 0, 0);
+INSERT INTO compat_schema.postroom_lane VALUES ('default', 54, 'killed', 1, 0, 0, 0);
+INSERT INTO compat_schema.postroom_lane VALUES ('default', 55, 'killed', 1, 0, 0, 0);
+INSERT INTO compat_schema.postroom_lane VALUES ('default', 56, 'killed', 1, 0, 0, 0);
+INSERT INTO compat_schema.postroom_lane VALUES ('default', 57, 'killed', 1, 0, 0, 0);
+INSERT INTO compat_schema.postroom_lane VALUES ('default', 58, 'killed', 1, 0, 0, 0);
+INSERT INTO compat_schema.postroom_lane VALUES ('default', 59, 'killed', 1, 0, 0, 0);
+INSERT INTO compat_schema.postroom_lane VALUES ('default', 60, 'killed', 1, 0, 0, 0);
+INSERT INTO compat_schema.postroom_lane VALUES ('default', 61, 'killed', 1, 0, 0, 0);
+INSERT INTO compat_schema.postroom_lane VALUES ('default', 62, 'killed', 1, 0, 0, 0);
+INSERT INTO compat_schema.postroom_lane VALUES ('default', 63, 'killed', 1, 0, 0, 0);
+INSERT INTO compat_schema.postroom_lane VALUES ('inbox:billing', 0, NULL, 2, 0, 0, 0);
+INSERT INTO compat_schema.postroom_lane VALUES ('inbox:billing', 1, NULL, 2, 0, 0, 0);
+INSERT INTO compat_schema.postroom_lane VALUES ('inbox:billing', 2, NULL, 2, 0, 0, 0);
+INSERT INTO compat_schema.postroom_lane VALUES ('inbox:billing', 3, NULL, 2, 0, 0, 0);
+INSERT INTO compat_schema.postroom_lane VALUES ('inbox:billing', 4, NULL, 2, 0, 0, 0);
+INSERT INTO compat_schema.postroom_lane VALUES ('inbox:billing', 5, NULL, 2, 0, 0, 0);
+INSERT INTO compat_schema.postroom_lane VALUES ('inbox:billing', 6, NULL, 2, 0, 0, 0);
+INSERT INTO compat_schema.postroom_lane VALUES ('inbox:billing', 7, NULL, 2, 0, 0, 0);
+INSERT INTO compat_schema.postroom_lane VALUES ('inbox:billing', 8, NULL, 2, 0, 0, 0);
+INSERT INTO compat_schema.postroom_lane VALUES ('inbox:billing', 9, NULL, 2, 0, 0, 0);
+INSERT INTO compat_schema.postroom_lane VALUES ('inbox:billing', 10, NULL, 2, 0, 0, 0);
+INSERT INTO compat_schema.postroom_lane VALUES ('inbox:billing', 11, NULL, 2, 0, 0, 0);
+INSERT INTO compat_schema.postroom_lane VALUES ('inbox:billing', 12, NULL, 2, 0, 0, 0);
+INSERT INTO compat_schema.postroom_lane VALUES ('inbox:billing', 13, NULL, 2, 0, 0, 0);
+INSERT INTO compat_schema.postroom_lane VALUES ('inbox:billing', 14, NULL, 2, 0, 0, 0);
+INSERT INTO compat_schema.postroom_lane VALUES ('inbox:billing', 15, NULL, 2, 0, 0, 0);
+INSERT INTO compat_schema.postroom_lane VALUES ('inbox:billing', 16, NULL, 2, 0, 0, 0);
+INSERT INTO compat_schema.postroom_lane VALUES ('inbox:billing', 17, NULL, 2, 0, 0, 0);
+INSERT INTO compat_schema.postroom_lane VALUES ('inbox:billing', 18, NULL, 2, 0, 0, 0);
+INSERT INTO compat_schema.postroom_lane VALUES ('inbox:billing', 19, NULL, 2, 0, 0, 0);
+INSERT INTO compat_schema.postroom_lane VALUES ('inbox:billing', 20, NULL, 2, 0, 0, 0);
+INSERT INTO compat_schema.postroom_lane VALUES ('inbox:billing', 21, NULL, 2, 0, 0, 0);
+INSERT INTO compat_schema.postroom_lane VALUES ('inbox:billing', 22, NULL, 2, 0, 0, 0);
+INSERT INTO compat_schema.postroom_lane VALUES ('inbox:billing', 23, NULL, 2, 0, 0, 0);
+INSERT INTO compat_schema.postroom_lane VALUES ('inbox:billing', 24, NULL, 2, 0, 0, 0);
+INSERT INTO compat_schema.postroom_lane VALUES ('inbox:billing', 25, NULL, 2, 0, 0, 0);
+INSERT INTO compat_schema.postroom_lane VALUES ('inbox:billing', 26, NULL, 2, 0, 0, 0);
+INSERT INTO compat_schema.postroom_lane VALUES ('inbox:billing', 27, NULL, 2, 0, 0, 0);
+INSERT INTO compat_schema.postroom_lane VALUES ('inbox:billing', 28, NULL, 2, 0, 0, 0);
+INSERT INTO compat_schema.postroom_lane VALUES ('inbox:billing', 29, NULL, 2, 0, 0, 0);
+INSERT INTO compat_schema.postroom_lane VALUES ('inbox:billing', 30, NULL, 2, 0, 0, 0);
+INSERT INTO compat_schema.postroom_lane VALUES ('inbox:billing', 31, NULL, 2, 0, 0, 0);
+INSERT INTO compat_schema.postroom_lane VALUES ('inbox:billing', 32, NULL, 2, 0, 0, 0);
+INSERT INTO compat_schema.postroom_lane VALUES ('inbox:billing', 33, NULL, 2, 0, 0, 0);
+INSERT INTO compat_schema.postroom_lane VALUES ('inbox:billing', 34, NULL, 2, 0, 0, 0);
+INSERT INTO compat_schema.postroom_lane VALUES ('inbox:billing', 35, NULL, 2, 0, 0, 0);
+INSERT INTO compat_schema.postroom_lane VALUES ('inbox:billing', 36, NULL, 2, 0, 0, 0);
+INSERT INTO compat_schema.postroom_lane VALUES ('inbox:billing', 37, NULL, 2, 0, 0, 0);
+INSERT INTO compat_schema.postroom_lane VALUES ('inbox:billing', 38, NULL, 2, 0, 0, 0);
+INSERT INTO compat_schema.postroom_lane VALUES ('inbox:billing', 39, NULL, 2, 0, 0, 0);
+INSERT INTO compat_schema.postroom_lane VALUES ('inbox:billing', 40, NULL, 2, 0, 0, 0);
+INSERT INTO compat_schema.postroom_lane VALUES ('inbox:billing', 41, NULL, 2, 0, 0, 0);
+INSERT INTO compat_schema.postroom_lane VALUES ('inbox:billing', 42, NULL, 2, 0, 0, 0);
+INSERT INTO compat_schema.postroom_lane VALUES ('inbox:billing', 43, NULL, 2, 0, 0, 0);
+INSERT INTO compat_schema.postroom_lane VALUES ('inbox:billing', 44, NULL, 2, 0, 0, 0);
+INSERT INTO compat_schema.postroom_lane VALUES ('inbox:billing', 45, NULL, 2, 0, 0, 0);
+INSERT INTO compat_schema.postroom_lane VALUES ('inbox:billing', 46, NULL, 2, 0, 0, 0);
+INSERT INTO compat_schema.postroom_lane VALUES ('inbox:billing', 47, NULL, 2, 0, 0, 0);
+INSERT INTO compat_schema.postroom_lane VALUES ('inbox:billing', 48, NULL, 2, 0, 0, 0);
+INSERT INTO compat_schema.postroom_lane VALUES ('inbox:billing', 49, NULL, 2, 0, 0, 0);
+INSERT INTO compat_schema.postroom_lane VALUES ('inbox:billing', 50, NULL, 2, 0, 0, 0);
+INSERT INTO compat_schema.postroom_lane VALUES ('inbox:billing', 51, NULL, 2, 0, 0, 0);
+INSERT INTO compat_schema.postroom_lane VALUES ('inbox:billing', 52, NULL, 2, 0, 0, 0);
+INSERT INTO compat_schema.postroom_lane VALUES ('inbox:billing', 53, NULL, 2, 0, 0, 0);
+INSERT INTO compat_schema.postroom_lane VALUES ('inbox:billing', 54, NULL, 2, 0, 0, 0);
+INSERT INTO compat_schema.postroom_lane VALUES ('inbox:billing', 55, NULL, 2, 0, 0, 0);
+INSERT INTO compat_schema.postroom_lane VALUES ('inbox:billing', 56, NULL, 2, 0, 0, 0);
+INSERT INTO compat_schema.postroom_lane VALUES ('inbox:billing', 57, NULL, 2, 0, 0, 0);
+INSERT INTO compat_schema.postroom_lane VALUES ('inbox:billing', 58, NULL, 2, 0, 0, 0);
+INSERT INTO compat_schema.postroom_lane VALUES ('inbox:billing', 59, NULL, 2, 0, 0, 0);
+INSERT INTO compat_schema.postroom_lane VALUES ('inbox:billing', 60, NULL, 2, 0, 0, 0);
+INSERT INTO compat_schema.postroom_lane VALUES ('inbox:billing', 61, NULL, 2, 0, 0, 0);
+INSERT INTO compat_schema.postroom_lane VALUES ('inbox:billing', 62, NULL, 2, 0, 0, 0);
+INSERT INTO compat_schema.postroom_lane VALUES ('inbox:billing', 63, NULL, 2, 0, 0, 0);
+INSERT INTO compat_schema.postroom_outbox VALUES (2, NULL, NULL, NULL, NULL, 1735732800123456, NULL, 0, 29, false, 'ready', '019421bc-aa7b-7000-8000-fd807f2c6e35', 'default', '注文-📦', 'shop.order-placed', 'orders', 'application/x-order', NULL, '{"name":"ready-1","note":"grüß \"dich\""}', '\x00ff8072656164792d31');
+INSERT INTO compat_schema.postroom_outbox VALUES (3, NULL, NULL, NULL, NULL, 1735732800123456, NULL, 0, 29, false, 'ready', '019421bc-aa7b-7000-8000-03e40e019821', 'default', '注文-📦', 'shop.order-placed', 'orders', 'application/x-order', NULL, '{"name":"ready-2","note":"grüß \"dich\""}', '\x00ff8072656164792d32');
+INSERT INTO compat_schema.postroom_outbox VALUES (4, NULL, NULL, NULL, NULL, 1735732800123456, NULL, 0, 29, false, 'ready', '019421bc-aa7b-7000-8000-0844b8e4d606', 'default', '注文-📦', 'shop.order-placed', 'orders', 'application/x-order', NULL, '{"name":"ready-3","note":"grüß \"dich\""}', '\x00ff8072656164792d33');
+INSERT INTO compat_schema.postroom_outbox VALUES (5, NULL, NULL, NULL, NULL, 1735732800123456, NULL, 0, 55, false, 'ready', '019421bc-aa7b-7000-8000-89bf6dea4a81', 'default', NULL, 'shop.order-placed', 'orders', 'application/x-order', NULL, '{"name":"keyless","note":"grüß \"dich\""}', '\x00ff806b65796c657373');
+INSERT INTO compat_schema.postroom_outbox VALUES (13, 1099511627776, 1735736400123456, 1735736400123456, 1739332800123456, 1735732800123456, NULL, 0, 39, false, 'scheduled', '019421bc-aa7b-7000-8000-6aef76c6cb35', 'default', NULL, 'shop.order-placed', 'orders', 'application/x-order', NULL, '{"name":"scheduled","note":"grüß \"dich\""}', '\x00ff807363686564756c6564');
+INSERT INTO compat_schema.postroom_outbox VALUES (15, NULL, NULL, NULL, NULL, 1735732800123456, NULL, 0, 29, false, 'ready', '019421bc-aa7b-7000-8000-fd807f2c6e35', 'inbox:billing', '注文-📦', 'shop.order-placed', 'orders', 'application/x-order', NULL, '{"name":"ready-1","note":"grüß \"dich\""}', '\x00ff8072656164792d31');
+INSERT INTO compat_schema.postroom_outbox VALUES (16, NULL, NULL, NULL, NULL, 1735732800123456, NULL, 0, 29, false, 'ready', '019421bc-aa7b-7000-8000-03e40e019821', 'inbox:billing', '注文-📦', 'shop.order-placed', 'orders', 'application/x-order', NULL, '{"name":"ready-2","note":"grüß \"dich\""}', '\x00ff8072656164792d32');
+INSERT INTO compat_schema.postroom_outbox VALUES (17, NULL, NULL, NULL, NULL, 1735732800123456, NULL, 0, 29, false, 'ready', '019421bc-aa7b-7000-8000-0844b8e4d606', 'inbox:billing', '注文-📦', 'shop.order-placed', 'orders', 'application/x-order', NULL, '{"name":"ready-3","note":"grüß \"dich\""}', '\x00ff8072656164792d33');
+INSERT INTO compat_schema.postroom_outbox VALUES (18, NULL, NULL, NULL, NULL, 1735732800123456, NULL, 0, 55, false, 'ready', '019421bc-aa7b-7000-8000-89bf6dea4a81', 'inbox:billing', NULL, 'shop.order-placed', 'orders', 'application/x-order', NULL, '{"name":"keyless","note":"grüß \"dich\""}', '\x00ff806b65796c657373');
+INSERT INTO compat_schema.postroom_outbox VALUES (6, NULL, 1735736401123456, NULL, NULL, 1735732800123456, NULL, 1, 58, true, 'waiting', '019421bc-aa7b-7000-8000-80cfa3e7f28d', 'default', 'it''s', 'shop.order-placed', 'orders', 'application/x-order', 'später', '{"name":"waiting","note":"grüß \"dich\""}', '\x00ff8077616974696e67');
+INSERT INTO compat_schema.postroom_outbox VALUES (8, NULL, NULL, NULL, NULL, 1735732800123456, 1735732801123456, 1, 26, true, 'dead', '019421bc-aa7b-7000-8000-bbe7d3d2e328', 'default', 'ключ', 'shop.order-placed', 'orders', 'application/x-order', 'zu groß', '{"name":"parked","note":"grüß \"dich\""}', '\x00ff807061726b6564');
+INSERT INTO compat_schema.postroom_outbox VALUES (10, NULL, NULL, NULL, NULL, 1735732800123456, 1735732801123456, 1, 59, false, 'dead', '019421bc-aa7b-7000-8000-28a3a5e81d1e', 'default', 'Köln', 'shop.order-placed', 'orders', 'application/x-order', 'ungültig', '{"name":"dead","note":"grüß \"dich\""}', '\x00ff8064656164');
+INSERT INTO compat_schema.postroom_outbox VALUES (1, NULL, NULL, NULL, NULL, 1735732800123456, 1735732801123456, 0, 59, false, 'sent', '019421bc-aa7b-7000-8000-7afbb3347fb7', 'default', 'Köln', 'shop.order-placed', 'orders', 'application/x-order', NULL, '{"name":"sent","note":"grüß \"dich\""}', '\x00ff8073656e74');
+INSERT INTO compat_schema.postroom_outbox VALUES (7, NULL, NULL, NULL, NULL, 1735732800123456, NULL, 0, 58, true, 'held', '019421bc-aa7b-7000-8000-95d26d3b1972', 'default', 'it''s', 'shop.order-placed', 'orders', 'application/x-order', NULL, '{"name":"held-by-waiting","note":"grüß \"dich\""}', '\x00ff8068656c642d62792d77616974696e67');
+INSERT INTO compat_schema.postroom_outbox VALUES (9, NULL, NULL, NULL, NULL, 1735732800123456, NULL, 0, 26, true, 'held', '019421bc-aa7b-7000-8000-535e31d47436', 'default', 'ключ', 'shop.order-placed', 'orders', 'application/x-order', NULL, '{"name":"held-by-parked","note":"grüß \"dich\""}', '\x00ff8068656c642d62792d7061726b6564');
+INSERT INTO compat_schema.postroom_outbox VALUES (19, NULL, 1735736401123456, NULL, NULL, 1735732800123456, NULL, 1, 58, true, 'waiting', '019421bc-aa7b-7000-8000-80cfa3e7f28d', 'inbox:billing', 'it''s', 'shop.order-placed', 'orders', 'application/x-order', 'später', '{"name":"waiting","note":"grüß \"dich\""}', '\x00ff8077616974696e67');
+INSERT INTO compat_schema.postroom_outbox VALUES (21, NULL, NULL, NULL, NULL, 1735732800123456, 1735732801123456, 1, 26, true, 'dead', '019421bc-aa7b-7000-8000-bbe7d3d2e328', 'inbox:billing', 'ключ', 'shop.order-placed', 'orders', 'application/x-order', 'zu groß', '{"name":"parked","note":"grüß \"dich\""}', '\x00ff807061726b6564');
+INSERT INTO compat_schema.postroom_outbox VALUES (23, NULL, NULL, NULL, NULL, 1735732800123456, 1735732801123456, 1, 59, false, 'dead', '019421bc-aa7b-7000-8000-28a3a5e81d1e', 'inbox:billing', 'Köln', 'shop.order-placed', 'orders', 'application/x-order', 'ungültig', '{"name":"dead","note":"grüß \"dich\""}', '\x00ff8064656164');
+INSERT INTO compat_schema.postroom_outbox VALUES (14, NULL, NULL, NULL, NULL, 1735732800123456, 1735732801123456, 0, 59, false, 'sent', '019421bc-aa7b-7000-8000-7afbb3347fb7', 'inbox:billing', 'Köln', 'shop.order-placed', 'orders', 'application/x-order', NULL, '{"name":"sent","note":"grüß \"dich\""}', '\x00ff8073656e74');
+INSERT INTO compat_schema.postroom_outbox VALUES (25, NULL, NULL, NULL, NULL, 1735732800123456, 1735732801123456, 0, 3, false, 'sent', '019421bc-aa7b-7000-8000-ae94da4c1a6f', 'inbox:billing', NULL, 'shop.order-placed', 'orders', 'application/x-order', NULL, '{"name":"replayed","note":"grüß \"dich\""}', '\x00ff807265706c61796564');
+INSERT INTO compat_schema.postroom_outbox VALUES (20, NULL, NULL, NULL, NULL, 1735732800123456, NULL, 0, 58, true, 'held', '019421bc-aa7b-7000-8000-95d26d3b1972', 'inbox:billing', 'it''s', 'shop.order-placed', 'orders', 'application/x-order', NULL, '{"name":"held-by-waiting","note":"grüß \"dich\""}', '\x00ff8068656c642d62792d77616974696e67');
+INSERT INTO compat_schema.postroom_outbox VALUES (22, NULL, NULL, NULL, NULL, 1735732800123456, NULL, 0, 26, true, 'held', '019421bc-aa7b-7000-8000-535e31d47436', 'inbox:billing', 'ключ', 'shop.order-placed', 'orders', 'application/x-order', NULL, '{"name":"held-by-parked","note":"grüß \"dich\""}', '\x00ff8068656c642d62792d7061726b6564');
+INSERT INTO compat_schema.postroom_outbox VALUES (26, NULL, NULL, NULL, NULL, 1735732800123456, NULL, 0, 3, false, 'ready', '019421bc-aa7b-7000-8000-ae94da4c1a6f', 'default', NULL, 'shop.order-placed', 'orders', 'application/x-order', '[postroom-replay]', '{"name":"replayed","note":"grüß \"dich\""}', '\x00ff807265706c61796564');
+INSERT INTO compat_schema.postroom_outbox VALUES (27, 3, 1735732801373456, NULL, NULL, 1735732801123456, NULL, 0, 62, false, 'waiting', '019421bc-aa7b-7000-8000-f16fb750ae98', 'inbox:ledger', 'Zürich', 'shop.order-placed', 'orders', 'application/x-order', 'waits for version 2 of Zürich', '{"name":"version-3","note":"grüß \"dich\""}', '\x00ff8076657273696f6e2d33');
+INSERT INTO compat_schema.postroom_relay VALUES ('killed', 1735732801123456, 60000000, NULL, '{"default": 1}');
+INSERT INTO compat_schema.postroom_schema VALUES (1, '0001_first_tables', 1735732800123456);
+INSERT INTO compat_schema.postroom_schema VALUES (2, '0002_orphaned_count', 1735732800123456);
+INSERT INTO compat_schema.postroom_schema VALUES (-3, '0003_failures', 1735732800123456);
+INSERT INTO compat_schema.postroom_schema VALUES (-4, '0004_sent_key_index', 1735732800123456);
+INSERT INTO compat_schema.postroom_schema VALUES (-5, '0005_positions', 1735732800123456);
+INSERT INTO compat_schema.postroom_schema VALUES (-6, '0006_servers', 1735732800123456);
+INSERT INTO compat_schema.postroom_schema VALUES (-7, '0007_unique_and_schedules', 1735732800123456);
+INSERT INTO compat_schema.postroom_schema VALUES (-8, '0008_workers', 1735732800123456);
+INSERT INTO compat_schema.postroom_schema VALUES (-9, '0009_due_order_index', 1735732800123456);
+INSERT INTO compat_schema.postroom_start VALUES (1735732800123456, 1, 1, 'billing', '\xbcd06ac9cb55ae24fbff04418df9fb38bdd5bb6615390dd309aadd874cff48b0', 'crashing');
+INSERT INTO compat_schema.postroom_start VALUES (1735732801123456, 0, 1, 'billing', '\x811817e64f43a819a080f2b57054df42ba1e1fd59fafe0f236b5e5b46cf217e0', 'postroom-probe-bd8863768a9393314303');
+INSERT INTO compat_schema.postroom_start VALUES (1735732801123456, 1, 1, 'billing', '\xed32d91aae25a40167406ec59b67aa444a1308c77eac450e5816bc662a4094b2', 'postroom-probe-5a6eb2c6f6ea13a1c8a6');
+INSERT INTO compat_schema.postroom_start VALUES (1735732801123456, 0, 1, 'ledger', '\xb04dd8efb385d53ab9ecf92c2249121fd1db21a6d47449f06beb12347504bcb7', 'postroom-probe-93eabcf3ff8921939f8d');
+INSERT INTO compat_schema.postroom_start VALUES (1735732801123456, 2, 1, 'ledger', '\xf2db14a8e5cfa3356d370bf1273e95ff327b0a9f3093c749a61db6aa5a71e7f5', 'postroom-probe-5e5fd59ed5c46a433293');
+INSERT INTO compat_schema.postroom_version VALUES (1, 1735732801123456, true, 'ledger', '\x4251685e06cab635578c72b1f5f221e9840a05ac4d8f2404be4177aa87f9907d', 'Zürich');
+SELECT pg_catalog.setval('compat_schema.postroom_asleep', 0, false);
+SELECT pg_catalog.setval('compat_schema.postroom_audit_number_seq', 2, true);
+SELECT pg_catalog.setval('compat_schema.postroom_failure_number_seq', 2, true);
+SELECT pg_catalog.setval('compat_schema.postroom_place', 27, true);
+ALTER TABLE ONLY compat_schema.postroom_audit
+    ADD CONSTRAINT postroom_audit_pkey PRIMARY KEY (number);
+ALTER TABLE ONLY compat_schema.postroom_cancel
+    ADD CONSTRAINT postroom_cancel_pkey PRIMARY KEY (worker, fingerprint);
+ALTER TABLE ONLY compat_schema.postroom_debounce
+    ADD CONSTRAINT postroom_debounce_pkey PRIMARY KEY (digest);
+ALTER TABLE ONLY compat_schema.postroom_failure
+    ADD CONSTRAINT postroom_failure_pkey PRIMARY KEY (number);
+ALTER TABLE ONLY compat_schema.postroom_inbox
+    ADD CONSTRAINT postroom_inbox_pkey PRIMARY KEY (message_key, consumer);
+ALTER TABLE ONLY compat_schema.postroom_lane
+    ADD CONSTRAINT postroom_lane_pkey PRIMARY KEY (route, number);
+ALTER TABLE ONLY compat_schema.postroom_outbox
+    ADD CONSTRAINT postroom_outbox_id_route_key UNIQUE (id, route) WITH (fillfactor='45');
+ALTER TABLE ONLY compat_schema.postroom_outbox
+    ADD CONSTRAINT postroom_outbox_pkey PRIMARY KEY (seq) WITH (fillfactor='45');
+ALTER TABLE ONLY compat_schema.postroom_position
+    ADD CONSTRAINT postroom_position_pkey PRIMARY KEY (seq);
+ALTER TABLE ONLY compat_schema.postroom_relay
+    ADD CONSTRAINT postroom_relay_pkey PRIMARY KEY (name);
+ALTER TABLE ONLY compat_schema.postroom_schedule
+    ADD CONSTRAINT postroom_schedule_pkey PRIMARY KEY (consumer, name);
+ALTER TABLE ONLY compat_schema.postroom_schema
+    ADD CONSTRAINT postroom_schema_pkey PRIMARY KEY (version);
+ALTER TABLE ONLY compat_schema.postroom_server
+    ADD CONSTRAINT postroom_server_pkey PRIMARY KEY (consumer);
+ALTER TABLE ONLY compat_schema.postroom_start
+    ADD CONSTRAINT postroom_start_pkey PRIMARY KEY (consumer, message_key);
+ALTER TABLE ONLY compat_schema.postroom_unique
+    ADD CONSTRAINT postroom_unique_pkey PRIMARY KEY (digest);
+ALTER TABLE ONLY compat_schema.postroom_version
+    ADD CONSTRAINT postroom_version_pkey PRIMARY KEY (consumer, key_hash);
+ALTER TABLE ONLY compat_schema.postroom_worker
+    ADD CONSTRAINT postroom_worker_pkey PRIMARY KEY (name);
+CREATE INDEX postroom_debounce_expiry ON compat_schema.postroom_debounce USING btree (expires_at);
+CREATE INDEX postroom_failure_failed ON compat_schema.postroom_failure USING btree (failed_at);
+CREATE INDEX postroom_failure_message ON compat_schema.postroom_failure USING btree (message_key);
+CREATE INDEX postroom_inbox_handled ON compat_schema.postroom_inbox USING btree (consumer, handled_at);
+CREATE INDEX postroom_outbox_blockers ON compat_schema.postroom_outbox USING btree (hashtextextended((key)::text, (0)::bigint), ((seq + 0))) WHERE (blocks AND (key IS NOT NULL));
+CREATE INDEX postroom_outbox_dead ON compat_schema.postroom_outbox USING btree (seq) WHERE ((state)::text = 'dead'::text);
+CREATE INDEX postroom_outbox_due ON compat_schema.postroom_outbox USING btree (route, lane, due_at, ((state)::compat_schema.postroom_delayed_state)) WHERE (due_at IS NOT NULL);
+CREATE INDEX postroom_outbox_due_order ON compat_schema.postroom_outbox USING btree (state, route, lane, due_at, seq) WHERE ((due_at IS NOT NULL) AND ((state)::text = ANY (ARRAY['scheduled'::text, 'waiting'::text])));
+CREATE INDEX postroom_outbox_parked ON compat_schema.postroom_outbox USING btree (route, lane, expires_at) WHERE ((settled_at IS NOT NULL) AND blocks AND (expires_at IS NOT NULL));
+CREATE INDEX postroom_outbox_ready ON compat_schema.postroom_outbox USING btree (route, lane, ((seq + 0))) WHERE ((state)::text = 'ready'::text);
+CREATE INDEX postroom_outbox_sent ON compat_schema.postroom_outbox USING btree (settled_at) WHERE ((state)::text = 'sent'::text);
+CREATE INDEX postroom_outbox_sent_key ON compat_schema.postroom_outbox USING btree (((seq / 4096)), hashtextextended((key)::text, (0)::bigint)) WHERE (((state)::text = 'sent'::text) AND (key IS NOT NULL));
+CREATE INDEX postroom_outbox_stored ON compat_schema.postroom_outbox USING btree (hashtextextended((key)::text, hashtextextended((route)::text, (0)::bigint)), ((blocks OR ((state)::text = 'ready'::text))), ((seq + 0))) WHERE (starts_with((route)::text, 'inbox:'::text) AND (key IS NOT NULL) AND (blocks OR ((state)::text <> ALL (ARRAY['sent'::text, 'dead'::text]))));
+CREATE INDEX postroom_start_started ON compat_schema.postroom_start USING btree (started_at);
+CREATE INDEX postroom_unique_expiry ON compat_schema.postroom_unique USING btree (expires_at);
+CREATE INDEX postroom_version_changed ON compat_schema.postroom_version USING btree (changed_at) WHERE (NOT gapless);
