@@ -3,6 +3,5 @@
 import multiprocessing
 
 processes = multiprocessing.get_context("forkserver")
-processes.set_forkserver_preload(
-    ["__main__", "tests.system.matrix.worker", "tests.system.field.stopping"]
-)
+PRELOADED = ["__main__", "tests.system.matrix.worker", "tests.system.field.stopping"]
+processes.set_forkserver_preload(PRELOADED)

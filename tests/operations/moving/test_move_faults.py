@@ -20,7 +20,7 @@ from postroom.operations import Operations
 from postroom.operations.changes.drain import group_queues
 from tests.operations.moving.shop import ACTOR, Shop, run_old, shorten_count_lag
 from tests.support.link import Link
-from tests.support.processes import processes
+from tests.support.processes import PRELOADED, processes
 from tests.support.waiting import until
 from tests.system.matrix.site import pairs
 
@@ -40,9 +40,18 @@ CASES = [
     for pair in pairs(*SEEDS)
     for seed in range(SEEDS[pair.id])
 ]
+BROKERS = ("rabbitmq", "kafka", "nats", "redis", "servicebus", "sqs")
 RABBITMQ_OPTIONS = ("", "", "?partitions=3", "?queue_type=classic", "?declare=true")
 NEW = {"invoicing": "placed paid"}
 RUNS_WITH_FAULTS, RUNS = 3, 10
+
+
+@pytest.fixture(autouse=True, scope="module")
+def preload():
+    """Save seconds of imports for each run, unless the fork server has started already."""
+    drivers = ["stores.postgresql", "stores.mysql", *(f"brokers.{name}" for name in BROKERS)]
+    modules = [f"postroom.{name}" for name in (*drivers, "operations.changes.move")]
+    processes.set_forkserver_preload([*PRELOADED, __name__, *modules])
 
 
 def move_in_process(urls, started):
