@@ -9,10 +9,12 @@ from datetime import UTC, datetime, timedelta
 import pytest
 
 from postroom import Message
+from postroom.brokers.rabbitmq.admin import Admin
+from postroom.brokers.rabbitmq.layouts import Layouts
 from postroom.brokers.sqs import broker as sqs
 from postroom.brokers.sqs.catalog import Catalog
 from postroom.brokers.sqs.client import Client
-from postroom.errors import BrokerUnavailable, InvalidOperation
+from postroom.errors import BrokerUnavailable, InvalidOperation, SettingsError
 from postroom.message import State
 from postroom.operations import Operations
 from postroom.operations.changes.drain import group_queues
@@ -139,6 +141,26 @@ async def test_a_message_that_expires_in_the_backlog_becomes_a_dead_row(shop):
     assert len(rows) == 4
 
 
+@on("sqlite-rabbitmq")
+@pytest.mark.soak
+async def test_a_backlog_moves_while_a_busy_queue_is_reported_as_empty(shop, monkeypatch):
+    await leave_backlog(shop, 60, size=60_000)
+    status, busy_until = Admin.status, time.monotonic() + 8
+
+    async def unanswered(admin, group):
+        found = await status(admin, group)
+        if found and time.monotonic() < busy_until:
+            return replace(found, ready=0, consumers=0, ready_by_partition=[0])
+        return found
+
+    monkeypatch.setattr(Admin, "status", unanswered)
+    with Link(shop.broker_url) as link:
+        link.limit(TWENTY_MBIT)
+        assert (await move(shop, link.url)).retired
+
+    await finish(shop)
+
+
 async def put_in_old_queue(shop):
     """Send a message that only the old group gets, as a publisher to the default exchange can."""
     async with shop.deployed() as app:
@@ -186,6 +208,34 @@ async def test_a_move_that_has_deleted_a_message_fails(shop, monkeypatch):
             await move(shop)
 
     assert (await move(shop)).retired
+
+
+@on("sqlite-rabbitmq")
+@pytest.mark.soak
+async def test_a_repeated_move_leaves_a_later_group_of_the_old_name(shop):
+    await leave_backlog(shop, 3)
+    await move(shop)
+    await put_in_old_queue(shop)
+
+    assert not (await move(shop)).retired
+    assert [queue.ready for queue in await old_queues(shop)] == [1]
+
+
+@on("sqlite-rabbitmq")
+@pytest.mark.soak
+async def test_new_partitions_that_have_deleted_a_message_fail(shop, monkeypatch):
+    await leave_backlog(shop, 0)
+    delete = Layouts.delete
+
+    async def put_then_delete(*arguments):
+        async with shop.deployed() as app:
+            await shop.send(app, "placed")
+        return await delete(*arguments)
+
+    monkeypatch.setattr(Layouts, "delete", put_then_delete)
+    async with replace(shop, broker_url=f"{shop.broker_url}?partitions=3").deployed() as app:
+        with pytest.raises(SettingsError, match=r"just before they were deleted \(1\)"):
+            await app.broker.apply_topology({"billing": [f"{shop.prefix}paid"]})
 
 
 @on("sqlite-rabbitmq")

@@ -47,7 +47,7 @@ async def idle_queues(broker: Broker, group: str, topics: Sequence[str] = ()) ->
         if not any(queue.ready_by_partition for queue in queues):
             return queues
         subscribers = sum(queue.consumers or 0 for queue in queues)
-        # A quorum queue that is too busy to answer is reported as empty, so count again.
+        # RabbitMQ reports a quorum queue as empty if it has not answered in 250 ms, so count again.
         readings = [] if subscribers else [*readings, queues]
         if len(readings) == _EMPTY_CHECKS:
             return max(reversed(readings), key=lambda reading: sum(map(queue_size, reading)))
@@ -136,7 +136,9 @@ class Drain:
         ]
         # Without `counts_in_flight`, `out` is only what this process has received.
         buffered = 0 if self.broker.features.counts_in_flight else sum(q.out for q in queues)
-        return sum(map(queue_size, queues)) - buffered, buffered
+        # A reading that omits our own subscription is that of a queue which has not answered.
+        unanswered = sum(not queue.consumers for queue in queues if queue.ready_by_partition)
+        return sum(map(queue_size, queues)) - buffered + unanswered, buffered
 
     def _is_read(self, queue: QueueStatus) -> bool:
         return queue.topic == ALL_TOPICS or queue.topic in self.topics

@@ -188,7 +188,8 @@ class Move:
         plan, old = self.plan, self.plan.old
         queues = await idle_queues(old.broker, old.consumer.group) if old.broker else []
         # A group that is still bound has got later messages, but so has the new one.
-        has_only_copies = not plan.empties_group and (plan.uses_broker or plan.is_resumed)
+        is_bound = not plan.empties_group and old.consumer.broker == plan.new.consumer.broker
+        has_only_copies = is_bound and (plan.uses_broker or plan.is_resumed)
         return sum(queue.dead + (0 if has_only_copies else queue_size(queue)) for queue in queues)
 
     async def _resume(self, actor: str) -> None:

@@ -31,7 +31,7 @@ from postroom.ids import every_delivery
 from postroom.message import Entry, Message, State
 from postroom.operations.changes.consumer_change import require_stopped, stored_pages
 from postroom.operations.changes.drain import group_queues
-from postroom.operations.changes.retire import own_queues_of, owns_queue, require_up
+from postroom.operations.changes.retire import own_queues_of, owns_queue, require_up, retired_since
 from postroom.operations.groups import queue_size
 from postroom.operations.notices import counted
 from postroom.operations.sources import Database, Sources
@@ -114,6 +114,8 @@ class MovePlan:
     """Whether the move has finished before, so that only stored messages can be left."""
     is_resumed: bool
     """Whether it was interrupted, so that neither consumer has handled anything since."""
+    was_retired: bool
+    """Whether a finished move has deleted the old group, so that its name may be another's now."""
     earlier_move_at: datetime | None
     """Set if this move repairs a mistaken start of old code: when the types last moved."""
 
@@ -169,7 +171,7 @@ class MovePlan:
 
         Otherwise unbinding deletes, and the new group has all that is deleted with the old one.
         """
-        is_own = owns_queue(self.old.consumer) and not self.shares_group
+        is_own = owns_queue(self.old.consumer) and not (self.shares_group or self.was_retired)
         return self.retires and is_own and self.old.unbinding_keeps_messages
 
     @property
@@ -298,6 +300,7 @@ async def plan_move(
         retires=bool(is_known and not remaining),
         is_repeat=not chosen,
         is_resumed=is_resumed,
+        was_retired=not (chosen or is_resumed) and await retired_since(old.database, done.values()),
         earlier_move_at=await _earlier_move_at(old, new, chosen, moves),
     )
     await _check(plan)
@@ -453,8 +456,9 @@ async def _check(plan: MovePlan) -> None:
         )
     for side in (old, new):
         queues = []
-        if plan.uses_broker and side.broker is not None:
+        if side.broker is not None and (plan.uses_broker or plan.empties_group):
             side.consumer.introduce_to(side.broker)
+        if side.broker is not None and plan.uses_broker:
             queues = await plan.queues(side)
             await _check_broker(plan, side, queues)
         # A killed move's own subscription may still be listed; the drain waits until it has ended.

@@ -4,7 +4,7 @@ The brokers come first, because only the database shows that a group is this app
 """
 
 from collections import Counter
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, replace
 from typing import cast
 
@@ -216,11 +216,19 @@ async def _require_none_to_move(
         for row in page:  # an old producer may have stored it after the move
             if move := gone.get(row.message.type):
                 raise refusal(move)
-    for (broker, _), own in queues.items():
+    last_move = max(gone.values(), key=lambda move: move.at)
+    for (broker, _), own in queues.items() if last_move.retires else ():
         was_emptied = sources.postroom.brokers[broker].features.unbinding_keeps_messages
-        for move in gone.values():
-            if move.retires and was_emptied and any(queue_size(q) + q.dead for q in own):
-                raise refusal(move)
+        has_messages = any(queue_size(queue) + queue.dead for queue in own)
+        if was_emptied and has_messages and not await retired_since(database, [last_move]):
+            raise refusal(last_move)
+
+
+async def retired_since(database: Database, moves: Iterable[PastMove]) -> bool:
+    """Return whether the consumer that these moves have left was retired after the last one."""
+    last_move = max(moves, key=lambda move: move.at)
+    retired_at = await last_record(database.store, RETIRE, last_move.old)
+    return retired_at is not None and retired_at >= last_move.at
 
 
 async def _require_known(database: Database, name: str) -> None:
