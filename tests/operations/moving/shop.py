@@ -133,6 +133,10 @@ class Shop:
             if len(app.consumers) > 1:
                 await asyncio.sleep(started + 2 * startup - time.monotonic())
 
+    async def create_foreign_group(self, group, kind):
+        async with self.deployed() as app:
+            await app.broker.apply_topology({group: [self.prefix + kind]})
+
     async def resume_instead_of_moving(self, app):
         async with self.starting(app):
             pass

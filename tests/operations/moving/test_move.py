@@ -351,8 +351,7 @@ async def test_a_move_is_refused_while_a_worker_runs(shop):
 @on("postgresql-rabbitmq")
 @pytest.mark.soak
 async def test_the_backlog_of_a_source_moves_only_with_its_declaration(shop):
-    async with shop.deployed(legacy="paid") as app, shop.running(app):
-        pass
+    await shop.create_foreign_group("legacy", "paid")
     options = {"billing": {"source": Source(queue="postroom.legacy")}}
     async with shop.deployed(options=options, billing="paid") as app:
         async with shop.running(app):

@@ -492,7 +492,7 @@ async def test_a_task_consumer_leaves_another_services_group_of_its_name(shop, t
 @on("sqlite-rabbitmq")
 @pytest.mark.soak
 async def test_dead_letters_go_along_if_both_read_one_existing_queue(shop):
-    await run_briefly(shop, legacy="paid")
+    await shop.create_foreign_group("legacy", "paid")
     source = Source(queue=(await _queue_of(shop, "legacy")))
     own = {"source": source, "mode": "broker", "on_failover": "pause"}
     options = {"billing": own, "invoicing": own}

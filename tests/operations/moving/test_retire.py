@@ -101,7 +101,7 @@ async def test_a_queue_that_a_source_names_stays(shop, retired):
     source = Source(group=f"{prefix}billing") if is_kafka else Source(queue="postroom.billing")
 
     async with shop.deployed(options={"invoicing": {"source": source}}, invoicing="paid") as app:
-        result = await Operations(app).retire(retired).apply(actor=ACTOR)
+        result = await Operations(app).retire(retired, force=True).apply(actor=ACTOR)
     async with shop.deployed() as app:
         app.know(["billing"])
         queues = await group_queues(app.broker, "billing")
