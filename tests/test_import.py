@@ -1,4 +1,4 @@
-"""Imports need no extra, have no cycle, and keep their released paths."""
+"""Imports need no extra, load little, and have no cycle."""
 
 import ast
 import inspect
@@ -14,7 +14,6 @@ import grimp
 import pytest
 
 import postroom
-from postroom._compat import RETIRED
 
 SOURCE = Path(postroom.__file__).parent
 LAZY_PACKAGES = sorted(
@@ -139,17 +138,6 @@ def test_no_test_module_is_imported():
 
     assert pattern.search("from tests.tasks.test_tasks import app")
     assert [line for source in sources for line in pattern.findall(source)] == []
-
-
-@pytest.mark.parametrize(
-    ("retired", "current"), [(old, new) for old in RETIRED for new in RETIRED[old].split()]
-)
-def test_a_retired_path_has_the_classes_of_its_successor(retired, current):
-    old, new = (vars(import_module(f"postroom.{name}")) for name in (retired, current))
-    classes = [name for name in new if name[0].isupper()]
-
-    assert classes
-    assert all(old[name] is new[name] for name in classes)
 
 
 def test_a_patch_leaves_no_mock_in_a_lazy_export():

@@ -3,7 +3,6 @@
 from importlib.metadata import version as _version
 from typing import TYPE_CHECKING
 
-from postroom import _compat
 from postroom._internal.lazy import lazy_exports
 from postroom.app import Postroom
 from postroom.broker import Source
@@ -55,8 +54,6 @@ else:
             "worker_lifespan": "consumer.lifespans",
         },
     )
-
-_compat.register()
 
 __version__ = _version("postroom")
 
