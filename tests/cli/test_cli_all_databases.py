@@ -136,7 +136,7 @@ def test_reprocessing_and_pruning_in_a_consumers_database(shop):
     message_id = keep("audit", None, "audit")
     sql("audit", handled)
 
-    assert shop.cli("replay", message_id, "--from", "audit", *AUDIT, "--yes").code == 0
+    assert shop.cli("reprocess", message_id, "--from", "audit", *AUDIT, "--yes").code == 0
     assert sql("audit", "select action from postroom_audit") == ["reprocess"]
     sql("audit", handled)
     assert shop.cli("prune", *AUDIT, "--json").json["sent"] == 1

@@ -218,7 +218,7 @@ def test_removal_keeps_messages_that_may_be_unpublished(shop, postgresql):
         with pytest.raises(psycopg.errors.RaiseException, match="still has external = true"):
             connection.execute(forced)
         assert connection.execute("select count(error) from postroom_outbox").fetchone() == (2,)
-        connection.execute(shop.cli("debezium", "--remove-sql", "--force").out)
+        connection.execute(shop.cli("debezium", "--remove-sql", "--allow-loss").out)
         assert connection.execute("select count(error) from postroom_outbox").fetchone() == (0,)
 
 

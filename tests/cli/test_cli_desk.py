@@ -283,7 +283,7 @@ def test_prune_refuses_to_forget_what_can_be_replayed(shop: Shop) -> None:
 
     assert refused.code == 2
     assert "would take effect twice" in refused.err
-    assert shop.cli("prune", "--inbox-older-than", "1d", "--force").code == 0
+    assert shop.cli("prune", "--inbox-older-than", "1d", "--allow-duplicates").code == 0
 
 
 def test_audit_lists_changes_the_newest_first(shop: Shop) -> None:

@@ -12,7 +12,7 @@ from postroom.stores.sqlite import SqliteStore
 from tests.support.reconciling import CONSUMERS, SETTINGS
 
 KEY = "ann@example.org"
-ERASE = ("erase", "--key", KEY, "mailing:shared")
+ERASE = ("erase", "--key", KEY, "--consumer", "mailing:shared")
 
 
 @pytest.fixture

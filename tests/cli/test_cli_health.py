@@ -1,4 +1,4 @@
-"""`--health`: what a probe is told of a relay and of a consumer, from the start to the end."""
+"""`--listen`: what a probe is told of a relay and of a consumer, from the start to the end."""
 
 import asyncio
 import json
@@ -61,7 +61,7 @@ def test_ready_goes_red_first_and_what_has_begun_is_ended(shop: Shop) -> None:
     (shop.path / "slow.py").write_text(SLOW)
     shop.put(shop.order())
     assert shop.cli("relay", "--until-empty").code == 0
-    process = shop.process("consume", "slow:consumer", "--health", "127.0.0.1:0", "--json")
+    process = shop.process("consume", "slow:consumer", "--listen", "127.0.0.1:0", "--json")
     url = served(process)
     exists(shop.path / "began")
     assert asyncio.run(probing.probe(url))[0] == 200
@@ -81,7 +81,7 @@ def test_ready_goes_red_first_and_what_has_begun_is_ended(shop: Shop) -> None:
 def test_a_relay_without_its_broker_is_live_and_not_ready(shop: Shop) -> None:
     """There is no message yet, and still it is seen."""
     process = shop.process(
-        "relay", "--health", "127.0.0.1:0", POSTROOM_BROKER="sqlite:////no/such/directory/b.db"
+        "relay", "--listen", "127.0.0.1:0", POSTROOM_BROKER="sqlite:////no/such/directory/b.db"
     )
     url = served(process)
 
@@ -109,7 +109,7 @@ def test_a_relay_waits_for_a_database_that_starts_later(shop: Shop, server: Serv
         there = parts._replace(netloc=f"{parts.username}@127.0.0.1:{proxy.port}")
         address = f"{there.geturl()}?schema={quote(sandbox.schema)}"
         proxy.refuse()
-        process = shop.process("relay", "--health", "127.0.0.1:0", POSTROOM_STORE=address)
+        process = shop.process("relay", "--listen", "127.0.0.1:0", POSTROOM_STORE=address)
         url = served(process)
         assert process.stderr is not None
         assert "the database is not available yet" in next(iter(process.stderr))
@@ -128,7 +128,7 @@ def test_a_relay_waits_for_a_database_that_starts_later(shop: Shop, server: Serv
 
 
 def test_an_address_that_is_none_ends_the_command(shop: Shop) -> None:
-    done = shop.cli("relay", "--health", "8080", "--until-empty")
+    done = shop.cli("relay", "--listen", "8080", "--until-empty")
 
     assert done.code == 2
     assert "'8080' is not HOST:PORT" in done.err
@@ -136,7 +136,7 @@ def test_an_address_that_is_none_ends_the_command(shop: Shop) -> None:
 
 def test_the_monitor_reports_the_backlog_without_a_relay(shop: Shop) -> None:
     shop.put(shop.order())
-    process = shop.process("monitor", "--health", "127.0.0.1:0")
+    process = shop.process("monitor", "--listen", "127.0.0.1:0")
     url = served(process)
 
     ready = asyncio.run(probing.until(url, lambda report: report["ready"]))
@@ -166,7 +166,7 @@ def test_the_monitor_prints_its_files_without_any_database(empty_shop: Shop) -> 
 @pytest.mark.soak
 def test_the_monitor_answers_while_the_database_is_down_and_shows_no_password(shop: Shop) -> None:
     store = f"postgresql://ann:s3cr3t@127.0.0.1:{free_port()}/shop"
-    process = shop.process("monitor", "--health", "127.0.0.1:0", POSTROOM_STORE=store)
+    process = shop.process("monitor", "--listen", "127.0.0.1:0", POSTROOM_STORE=store)
     url = served(process)
 
     asyncio.run(probing.until(url, lambda report: "start" in report["parts"]))

@@ -277,7 +277,7 @@ def test_dev_prepares_everything_and_survives_errors(empty_shop, rabbitmq):
     source.write_text(APPLICATION.format(broker=rabbitmq, marker="first-0"))
     (shop.path / "postroom.toml").write_text("store = ")
 
-    with service(shop, "--app main:app dev --port 0") as running:
+    with service(shop, "--app main:app dev --listen 127.0.0.1:0") as running:
         token = running.printed(r"token=(\S+)")[1]
         running.printed("waiting for a file to change")
         (shop.path / "postroom.toml").write_text("")

@@ -141,7 +141,7 @@ SqliteStore.open = lambda store: hang(signal.SIGTERM) if store.path.name == {!r}
     ("line", "database"),
     [
         ("relay", "shop.db"),
-        ("monitor --health 127.0.0.1:0", "shop.db"),
+        ("monitor --listen 127.0.0.1:0", "shop.db"),
         ("consume late:consumer", "shop.db"),
         ("consume late:consumer", "own.db"),
     ],

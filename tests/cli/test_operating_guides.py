@@ -132,7 +132,9 @@ def test_restoring_a_consumers_database(apps, backup):
     backup.take()
     apps.send(2, 3, 4)
     apps.bill()
-    apps.succeed("--app=shop:app", "erase", "--key=customer-42", "billing:consumer", "--yes")
+    apps.succeed(
+        "--app=shop:app", "erase", "--key=customer-42", "--consumer=billing:consumer", "--yes"
+    )
     apps.succeed("--app=billing:app", "dead", "discard", "--from=billing", "--key=customer-1", "-y")
     refused.clear()
     apps.send(5)

@@ -1,6 +1,5 @@
-"""The help shows one spelling for each idea, and those of earlier releases still work."""
+"""The help lists each command under a task, and hints name the commands of the application."""
 
-import pytest
 from typer.main import get_command
 
 from postroom.checks.finding import CONSUMER_PATH, Finding, Program
@@ -12,36 +11,8 @@ ROOT = get_command(app)
 SHOP = Program("postroom --app shop:app", has_application=True)
 
 
-def parsed(name, *arguments):
-    command = ROOT
-    for word in name.split():
-        command = command.commands[word]
-    return command.make_context(name, list(arguments)).params
-
-
 def test_every_command_is_listed_under_a_task():
     assert all(isinstance(command.rich_help_panel, str) for command in ROOT.commands.values())
-
-
-@pytest.mark.parametrize(
-    ("command", "former", "current"),
-    [
-        ("run", "--health=127.0.0.1:0", "--listen=127.0.0.1:0"),
-        ("relay", "--health=127.0.0.1:0", "--listen=127.0.0.1:0"),
-        ("consume", "--health=127.0.0.1:0", "--listen=127.0.0.1:0"),
-        ("monitor", "--health=127.0.0.1:0", "--listen=127.0.0.1:0"),
-        ("dead replay", "--force", "--allow-duplicates"),
-        ("replay", "--force", "--allow-duplicates"),
-        ("prune", "--force", "--allow-duplicates"),
-        ("debezium", "--force", "--allow-loss"),
-    ],
-)
-def test_a_former_name_is_hidden_and_sets_the_same_parameter(empty_shop, command, former, current):
-    shown = empty_shop.cli(*command.split(), "--help").out
-
-    assert parsed(command, former) == parsed(command, current) != parsed(command)
-    assert current.partition("=")[0] in shown
-    assert former.partition("=")[0] not in shown
 
 
 def test_reprocess_needs_a_consumer(shop):
@@ -51,13 +22,12 @@ def test_reprocess_needs_a_consumer(shop):
     assert "--from" in result.err
 
 
-def test_each_spelling_of_reprocess_reports_its_own_action(shop):
+def test_reprocess_reports_its_own_action(shop):
     shop.keep(Kept("billing", shop.order()))
 
-    for command in ("replay", "reprocess"):
-        result = shop.cli(command, "--from=billing", "--since=1h", "--yes", "--json")
+    result = shop.cli("reprocess", "--from=billing", "--since=1h", "--yes", "--json")
 
-        assert result.json["action"] == command
+    assert result.json["action"] == "reprocess"
 
 
 def test_dev_explains_its_address(empty_shop):

@@ -43,7 +43,7 @@ class Incident:
         self.stop(command)
         address = f"127.0.0.1:{self.ports[command]}"
         self._processes[command] = process = subprocess.Popen(
-            [sys.executable, "-m", "postroom", command, "--health", address],
+            [sys.executable, "-m", "postroom", command, "--listen", address],
             env={**self.shop.environ, **environ},
         )
         self._stack.enter_context(process)

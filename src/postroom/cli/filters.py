@@ -46,9 +46,6 @@ NamedConsumers = Annotated[
         help="Also use this consumer's own database and handlers; repeatable.",
     ),
 ]
-# Some commands took consumers in both ways until 0.3. The help shows only one.
-HiddenConsumerArguments = Annotated[list[str] | None, typer.Argument(hidden=True)]
-HiddenConsumerOption = Annotated[list[str] | None, typer.Option("--consumer", hidden=True)]
 Limit = Annotated[
     int, typer.Option("--limit", min=1, max=_MAX_LIMIT, help="The maximum number to list.")
 ]

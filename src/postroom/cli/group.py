@@ -1,13 +1,12 @@
 """The root command group: its global options, its help, and exit codes for errors.
 
-The help has commands by task, plain placeholders, and no former spellings.
+The help has commands by task, and plain placeholders.
 """
 
 import errno
 import traceback
 from collections.abc import Sequence
 from contextlib import suppress
-from copy import copy
 from typing import Any
 
 import typer
@@ -40,16 +39,6 @@ _TASKS = {
     "Change consumers": ("move", "retire"),
     "Delete data": ("prune", "erase"),
 }
-_FORMER_NAMES = {
-    "run": {"--listen": "--health"},
-    "relay": {"--listen": "--health"},
-    "consume": {"--listen": "--health"},
-    "monitor": {"--listen": "--health"},
-    "replay": {"--allow-duplicates": "--force"},  # also `dead replay`
-    "prune": {"--allow-duplicates": "--force"},
-    "debezium": {"--allow-loss": "--force"},
-}
-"""By command and option, the name that it had in 0.3."""
 
 
 class RootGroup(TyperGroup):
@@ -169,19 +158,8 @@ def _arrange_help(root: Any) -> None:
 
 def _tidy_command(command: Any) -> None:
     _set_placeholders(command)
-    _add_former_names(command)
     for subcommand in getattr(command, "commands", {}).values():
         _tidy_command(subcommand)
-
-
-def _add_former_names(command: Any) -> None:
-    """Typer shows all names of an option, so a hidden copy sets the same parameter."""
-    options = {option.opts[0]: option for option in command.params}
-    for name, former_name in _FORMER_NAMES.get(command.name, {}).items():
-        former = copy(options[name])
-        former.opts = [former_name]
-        former.hidden = True
-        command.params.append(former)
 
 
 def _set_placeholders(command: Any) -> None:
@@ -200,5 +178,5 @@ def _set_placeholders(command: Any) -> None:
 def _tidy_argument(argument: Any) -> None:
     name = argument.metavar = argument.metavar or argument.name.upper()
     usage = (name if argument.required else f"[{name}]") + ("" if argument.nargs == 1 else "...")
-    argument.get_usage_pieces = lambda *_, **__: [] if argument.hidden else [usage]
+    argument.get_usage_pieces = lambda *_, **__: [usage]
     argument.display_type_rich = lambda *_, **__: None

@@ -29,7 +29,7 @@ pytestmark = pytest.mark.crash
 KEYS = 10
 MAX_BACKLOG = 150
 """The producer waits beyond it; on a slow machine the workers would otherwise never catch up."""
-COMMAND = "run effects:consumer --workers 3 --health 127.0.0.1:0"
+COMMAND = "run effects:consumer --workers 3 --listen 127.0.0.1:0"
 SETTINGS = """
 store = "{store}"
 broker = "{broker}"

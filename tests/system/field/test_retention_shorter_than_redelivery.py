@@ -102,7 +102,9 @@ def test_an_old_dead_letter_is_replayed_only_by_force(directory: Directory) -> N
     directory.reject("billing", ancient, directory.order())
 
     refused = directory.cli("dead", "replay", "--from", "billing", "--yes")
-    forced = directory.cli("dead", "replay", "--from", "billing", "--yes", "--force", "--json")
+    forced = directory.cli(
+        "dead", "replay", "--from", "billing", "--yes", "--allow-duplicates", "--json"
+    )
 
     assert refused.code == 2
     assert "1 message older than 30d" in refused.err

@@ -4,7 +4,7 @@ from typing import Any
 
 import typer
 
-from postroom.cli.filters import HiddenConsumerArguments, Limit, NamedConsumers
+from postroom.cli.filters import Limit, NamedConsumers
 from postroom.cli.output import echo, eprint, format_time, print_json, print_table
 from postroom.cli.runtime import Json, examples
 from postroom.cli.targets import Targets, outbox_field, run_on_targets
@@ -20,7 +20,6 @@ _MAX_DETAIL = 300
 @app.command(epilog=examples("postroom audit", "postroom audit --limit 20 --json"))
 def audit(
     context: typer.Context,
-    arguments: HiddenConsumerArguments = None,
     *,
     paths: NamedConsumers = None,
     limit: Limit = 100,
@@ -48,7 +47,7 @@ def audit(
             if len(records) == limit:
                 eprint(f"the newest {limit}; more with --limit")
 
-    run_on_targets(context, [*(arguments or ()), *(paths or ())], command)
+    run_on_targets(context, paths, command)
 
 
 def _short(detail: str) -> str:

@@ -18,7 +18,6 @@ from postroom.cli.filters import (
     Causes,
     ChangeLimit,
     DeadIds,
-    HiddenConsumerArguments,
     Key,
     Limit,
     NamedConsumers,
@@ -156,9 +155,8 @@ def list_dead(  # noqa: PLR0913 - its parameters are its options
         "postroom dead groups --consumer shop.billing:consumer  # its database too",
     ),
 )
-def list_groups(  # noqa: PLR0913 - one parameter per option
+def list_groups(
     context: typer.Context,
-    arguments: HiddenConsumerArguments = None,
     *,
     group: From = None,
     type_name: Type = None,
@@ -173,7 +171,6 @@ def list_groups(  # noqa: PLR0913 - one parameter per option
     selection = parse_selection(
         consumer=group, type_name=type_name, key=key, route=route, since=since
     )
-    paths = [*(arguments or ()), *(paths or ())]
 
     async def command(targets: Targets) -> None:
         results = await targets.each(
@@ -198,7 +195,7 @@ def list_groups(  # noqa: PLR0913 - one parameter per option
         else:
             print_groups(dead, outboxes)
             given = {"--from": group, "--type": type_name, "--key": key, "--since": since}
-            named = [("--consumer", path) for path in paths]
+            named = [("--consumer", path) for path in paths or ()]
             print_next_commands(context, dead.groups[0], [*given.items(), *named])
 
     with _from_option(context, selection) as (selected, broker):

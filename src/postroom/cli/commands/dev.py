@@ -54,7 +54,6 @@ def dev(
         str,
         typer.Option("--listen", metavar="HOST:PORT", help=f"The console's address, on {_HOST}."),
     ] = f"{_HOST}:8025",
-    port: Annotated[int | None, typer.Option("--port", min=0, max=65_535, hidden=True)] = None,
     loop: EventLoop = Loop.AUTO,
 ) -> None:
     """Like `run`, for development: create tables and topology, and serve the console.
@@ -66,8 +65,6 @@ def dev(
         setup = partial(_prepared, consumers=consumers, **parent.options)
         serve(context, consumers, loop=loop, parent=parent, setup=setup)
         return
-    if port is not None:
-        address = f"{_HOST}:{port}"
     if not address.startswith(f"{_HOST}:"):
         fix = f"give {_HOST}:PORT, or use `postroom console` for other hosts"
         raise InvalidUsage(f"--listen: `dev` listens only on {_HOST}", fix=fix)

@@ -13,7 +13,7 @@ import typer
 from postroom.app import Postroom
 from postroom.cli.confirmation import actor, confirm
 from postroom.cli.exit_codes import Exit, suggesting
-from postroom.cli.filters import HiddenConsumerArguments, NamedConsumers
+from postroom.cli.filters import NamedConsumers
 from postroom.cli.output import echo, eprint, print_json
 from postroom.cli.runtime import DryRun, Json, Yes, examples
 from postroom.cli.targets import Targets, run_on_targets
@@ -57,9 +57,8 @@ class _Choice(StrEnum):
         "postroom erase --key customer-42 --unsent discard --yes --json",
     )
 )
-def erase(  # noqa: PLR0913 - one for each option
+def erase(
     context: typer.Context,
-    arguments: HiddenConsumerArguments = None,
     *,
     key: Annotated[str, typer.Option("--key", help="The ordering key to erase.")],
     choice: Annotated[
@@ -86,7 +85,6 @@ def erase(  # noqa: PLR0913 - one for each option
 
     Exits with 1 if a message is left, and with 3 if a database is down; then run it again.
     """
-    named = [*(arguments or ()), *(paths or ())]
     unsent: Unsent | None = None if choice is None else choice.value
 
     async def command(targets: Targets) -> None:
@@ -126,7 +124,7 @@ def erase(  # noqa: PLR0913 - one for each option
         for place in result.not_reached:
             echo(f"  - {place}")
 
-    run_on_targets(context, named, command, all_by_default=True)
+    run_on_targets(context, paths, command, all_by_default=True)
 
 
 @asynccontextmanager

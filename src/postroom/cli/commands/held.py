@@ -10,7 +10,6 @@ from postroom.cli.exit_codes import suggesting
 from postroom.cli.filters import (
     NAME_CONSUMER,
     ChangeLimit,
-    HiddenConsumerArguments,
     Ids,
     Key,
     Limit,
@@ -53,7 +52,6 @@ _SEE_LIST = "`postroom held list` shows the blocked keys"
 )
 def list_held(
     context: typer.Context,
-    arguments: HiddenConsumerArguments = None,
     *,
     group: From = None,
     type_name: Type = None,
@@ -68,8 +66,6 @@ def list_held(
     Also lists messages that wait for an earlier version of their key.
     """
     selection = parse_selection(consumer=group, type_name=type_name, key=key, route=route)
-
-    paths = [*(arguments or ()), *(paths or ())]
 
     async def read(target: Target) -> Listing[BlockedKey]:
         await Sources(target.postroom, target.consumers).require_consumer(group)

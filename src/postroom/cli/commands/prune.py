@@ -9,7 +9,7 @@ import typer
 from postroom._internal.clock import span
 from postroom.cli.confirmation import actor
 from postroom.cli.exit_codes import suggesting
-from postroom.cli.filters import HiddenConsumerArguments, NamedConsumers, parse_duration
+from postroom.cli.filters import NamedConsumers, parse_duration
 from postroom.cli.output import echo, print_json
 from postroom.cli.runtime import DryRun, Json, examples, global_options
 from postroom.cli.targets import Target, Targets, run_on_targets
@@ -30,7 +30,6 @@ app = typer.Typer()
 )
 def prune(
     context: typer.Context,
-    arguments: HiddenConsumerArguments = None,
     *,
     sent: Annotated[
         str | None, typer.Option("--sent-older-than", help="Delete sent messages older than this.")
@@ -92,7 +91,7 @@ def prune(
             _print_counts(total, sent_age, inbox_age, dry_run=dry_run)
 
     with suggesting({DuplicateRisk: "raise --inbox-older-than, or pass --allow-duplicates"}):
-        run_on_targets(context, [*(arguments or ()), *(paths or ())], command, all_by_default=True)
+        run_on_targets(context, paths, command, all_by_default=True)
 
 
 def _counts(result: PruneResult) -> dict[str, int]:

@@ -14,7 +14,6 @@ from postroom.broker import Gap
 from postroom.cli.confirmation import actor, confirm
 from postroom.cli.exit_codes import Exit, InvalidUsage
 from postroom.cli.filters import (
-    HiddenConsumerOption,
     Key,
     Limit,
     SentSince,
@@ -59,7 +58,7 @@ Reports = Mapping[str, Reconciliation]
 )
 def reconcile(  # noqa: PLR0913 - its parameters are its options
     context: typer.Context,
-    arguments: Consumers = None,
+    paths: Consumers = None,
     *,
     consumer: Annotated[
         str | None, typer.Option("--from", metavar="CONSUMER", help="Check only this consumer.")
@@ -81,7 +80,6 @@ def reconcile(  # noqa: PLR0913 - its parameters are its options
             "--clear-gaps", help="Stop reporting what a broker has deleted unread so far."
         ),
     ] = False,
-    paths: HiddenConsumerOption = None,
     dry_run: DryRun = False,
     yes: Yes = False,
     as_json: Json = False,
@@ -91,13 +89,12 @@ def reconcile(  # noqa: PLR0913 - its parameters are its options
     Run it with the producer's application. Exits with 1 if a message stays missing or nothing
     could be compared, and with 3 if a database or broker is down.
     """
-    named = [*(arguments or ()), *(paths or ())]
     if clear:
         _refuse_with_clear(repair, in_flight, since, until, type_name, key)
         clearing = partial(_clear, consumer=consumer, dry_run=dry_run, yes=yes, as_json=as_json)
-        run_on_targets(context, named, clearing, all_by_default=True)
+        run_on_targets(context, paths, clearing, all_by_default=True)
         return
-    consumers = chosen_consumers(context, named)
+    consumers = chosen_consumers(context, paths)
     selection = parse_selection(
         consumer=consumer, type_name=type_name, key=key, since=since, until=until
     )
@@ -132,7 +129,7 @@ def reconcile(  # noqa: PLR0913 - its parameters are its options
         if missing > (repaired or 0) or not _checked(reports):
             targets.exit_code = max(targets.exit_code, Exit.PROBLEM)
 
-    run_on_targets(context, named, command, all_by_default=True)
+    run_on_targets(context, paths, command, all_by_default=True)
 
 
 def _progress_printer() -> Callable[[int, float], None]:

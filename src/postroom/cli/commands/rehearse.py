@@ -11,7 +11,6 @@ from typing import Annotated, Any
 import typer
 
 from postroom.cli.exit_codes import Exit, InvalidUsage
-from postroom.cli.filters import HiddenConsumerOption
 from postroom.cli.loader import Consumers, add_working_directory
 from postroom.cli.output import echo, eprint, print_json, print_table, printable
 from postroom.cli.runtime import Json, chosen_consumers, examples, global_options
@@ -40,7 +39,7 @@ _SHOWN_PER_TYPE = 5
 )
 def rehearse(
     context: typer.Context,
-    arguments: Consumers = None,
+    paths: Consumers = None,
     *,
     sample: Annotated[
         int, typer.Option("--sample", min=0, help="How many sent messages, or a broker's, to add.")
@@ -63,7 +62,6 @@ def rehearse(
     strict: Annotated[
         bool, typer.Option("--strict", help="Exit with 1 for a warning too.")
     ] = False,
-    paths: HiddenConsumerOption = None,
     as_json: Json = False,
 ) -> None:
     """Decode the waiting, scheduled, dead and recent messages with this code, before a deploy.
@@ -72,14 +70,13 @@ def rehearse(
     consumes nothing and runs no handler. Exits with 1 if a message would fail or has no handler,
     and if it finds no message, except with --sample 0. With --against, it needs no server.
     """
-    named = [*(arguments or ()), *(paths or ())]
     if against:
-        result = _rehearse_documents(context, named, against, ignore or ())
+        result = _rehearse_documents(context, paths, against, ignore or ())
         _print_documents(result, as_json=as_json)
         fails_strict = strict and _report_strict_failure([result])
         is_failed = result.failures or _is_empty(result) or fails_strict
         raise typer.Exit(Exit.PROBLEM if is_failed else 0)
-    consumers = chosen_consumers(context, named)
+    consumers = chosen_consumers(context, paths)
 
     def confirm(risk: str) -> bool:
         return yes or (sys.stdin.isatty() and typer.confirm(f"{risk}. Sample it?", err=True))
@@ -112,11 +109,11 @@ def rehearse(
             _print_messages(messages)
             _print(rows, failures)
 
-    run_on_targets(context, named, command, all_by_default=True)
+    run_on_targets(context, paths, command, all_by_default=True)
 
 
 def _rehearse_documents(
-    context: typer.Context, named: list[str], files: list[Path], ignore: Sequence[str]
+    context: typer.Context, paths: list[str] | None, files: list[Path], ignore: Sequence[str]
 ) -> Rehearsal:
     from postroom.operations.contracts.check import rehearse_contracts  # noqa: PLC0415
     from postroom.operations.contracts.reading import read_contracts  # noqa: PLC0415
@@ -127,7 +124,7 @@ def _rehearse_documents(
         raise InvalidUsage(error.reason) from error
     add_working_directory()
     with redirect_stdout(sys.stderr):  # the application's modules and validators may print
-        consumers = [sample_of(consumer) for consumer in chosen_consumers(context, named)]
+        consumers = [sample_of(consumer) for consumer in chosen_consumers(context, paths)]
         if not consumers:
             raise InvalidUsage("there is no consumer to check", fix="pass --app MODULE:NAME")
         return rehearse_contracts(global_options(context).settings(), consumers, contracts, ignore)

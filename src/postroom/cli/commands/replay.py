@@ -1,7 +1,6 @@
 """The `replay` and `reprocess` commands: send or handle finished messages again."""
 
 from collections.abc import Callable
-from dataclasses import replace
 from functools import partial
 from pathlib import Path
 from typing import Annotated
@@ -28,8 +27,6 @@ from postroom.operations.changes.sent import KEEP_HANDLED
 
 app = typer.Typer()
 
-_REPROCESS = "Reprocess {what}, so that all their effects happen a second time?"
-_REPROCESSED = "queued for {} again: all their effects happen a second time"
 _FIXES: dict[type[OperationError], str] = {
     MessageNotFound: KEEP_HANDLED,
     DuplicateRisk: "a later --since leaves them out, unless they were sent again since; "
@@ -47,7 +44,6 @@ def replay(  # noqa: PLR0913 - its parameters are its options
     context: typer.Context,
     ids: Ids = None,
     *,
-    consumer: Annotated[str | None, typer.Option("--from", hidden=True)] = None,
     since: SentSince = None,
     until: SentUntil = None,
     type_name: Type = None,
@@ -70,7 +66,7 @@ def replay(  # noqa: PLR0913 - its parameters are its options
 ) -> None:
     """Publish sent messages again; consumers with an inbox drop those that they have handled."""
     selection = parse_selection(
-        ids, consumer=consumer, type_name=type_name, key=key, route=route, since=since, until=until
+        ids, type_name=type_name, key=key, route=route, since=since, until=until
     )
     _require_start(selection)
     if allow_duplicates and archive is None:
@@ -91,10 +87,6 @@ def replay(  # noqa: PLR0913 - its parameters are its options
     if archive is not None:
         method = partial(method, archive=archive, allow_duplicates=allow_duplicates)
         fixes = {DuplicateRisk: "narrow the selection, or pass --allow-duplicates"}
-    elif consumer is not None:  # the spelling of `reprocess` until 0.3
-        method = Operations.reprocess
-        outcome = _REPROCESSED.format(consumer)
-        dialog = replace(dialog, question=_REPROCESS, outcome=outcome, forecasts=False)
     with suggesting(fixes):
         dialog.run(context, paths, lambda target: partial(method, target.operations), selection)
 
@@ -137,8 +129,8 @@ def reprocess(  # noqa: PLR0913 - its parameters are its options
     dialog = Dialog(
         action="reprocess",
         noun="message",
-        question=_REPROCESS,
-        outcome=_REPROCESSED.format(consumer),
+        question="Reprocess {what}, so that all their effects happen a second time?",
+        outcome=f"queued for {consumer} again: all their effects happen a second time",
         dry_run=dry_run,
         limit=limit,
         yes=yes,
