@@ -1,7 +1,6 @@
 """Create stores and brokers from URLs; a driver is imported only when a URL names it."""
 
 import json
-import logging
 import re
 import sys
 from collections.abc import Callable, Iterable, Iterator, Mapping
@@ -26,7 +25,6 @@ from postroom.store import Store
 from postroom.stores.passwords import UrlWithLogin
 
 MEMORY = "memory"
-_log = logging.getLogger(__name__)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -380,12 +378,20 @@ def _make(what: str, own: Mapping[str, _Driver], url: str, options: Mapping[str,
     raise SettingsError(_unknown_scheme(what, url, [*own, *others]))
 
 
-def _warn_if_plaintext(url: str, given: Mapping[str, object]) -> None:
-    """Warn of `verify` without TLS; released versions accept it, so it cannot be an error."""
+def _require_tls_to_verify(url: str, options: Mapping[str, object]) -> None:
+    """Refuse `verify` without TLS; a driver cannot tell that value from its default."""
     secure = _WITH_TLS.get(scheme_of(url))
-    by_option = given.get("tls") or given.get("tls_first") or re.search(r"(?i)protocol=\w*ssl", url)
-    if secure and given.get("verify") and not by_option:
-        _log.warning("`verify` does not turn on TLS for %s; use %s://", redacted(url), secure)
+    if secure and options.get("verify") and not _has_tls_option(url, options):
+        raise ValueError(f"verify does not turn on TLS: use {secure}://, or remove verify")
+
+
+def _has_tls_option(url: str, options: Mapping[str, object]) -> bool:
+    """Return whether an option turns on TLS, as on Kafka."""
+    properties = dict(parse_qsl(url.partition("?")[2]))
+    if isinstance(config := options.get("config"), Mapping):
+        properties.update(config)
+    protocol = str(properties.get("security.protocol"))
+    return bool(options.get("tls")) or protocol.lower().endswith("ssl")
 
 
 def _build(what: str, driver: _Driver, url: str, options: Mapping[str, object]) -> Any:
@@ -412,7 +418,6 @@ def _construct(what: str, driver: _Driver, url: str, options: Mapping[str, objec
     rest, _, query = url.partition(":")[2].partition("?")
     query, foreign = _split_query(driver, query)
     given = {**_query(what, driver, query), **options}
-    _warn_if_plaintext(url, given)
     make = _import_class(what, driver)
     arguments: tuple[str, ...] = ()
     if driver.path:
@@ -426,6 +431,7 @@ def _construct(what: str, driver: _Driver, url: str, options: Mapping[str, objec
     try:
         if what == "broker":
             check_security([*parse_qsl(query), *options.items(), *parse_qsl(foreign)])
+            _require_tls_to_verify(url, given)
         return make(*arguments, **given)
     except ValueError as error:
         raise SettingsError(f"{what}: {redacted(url)}: {error}") from error

@@ -314,6 +314,7 @@ class Writer(Protocol):
     def keep(self, kept: Sequence[Kept]) -> Statement:
         """Return the statement that stores messages in this order; 1 row for each newly stored.
 
+        Each row has its message's `expires_at`.
         A message that its consumer has already marked or stored changes nothing and affects no row.
         For a failed message, the statement waits for any transaction that is handling a duplicate.
         For a message that was not attempted, it does not wait; if that message is a duplicate, it

@@ -55,3 +55,37 @@ def test_certificates_for_an_emulator_are_refused():
 )
 def test_agreeing_and_stronger_options_apply(url, verify):
     assert open_broker(url)._options.tls.verify is verify
+
+
+@pytest.mark.parametrize(
+    "url",
+    [
+        *(
+            f"{scheme}://host?verify=true"
+            for scheme in ("amqp", "kafka", "nats", "redis", "valkey")
+        ),
+        "amqp://host?verify=verify_peer",
+        "kafka://host?security.protocol=plaintext&verify=true",
+    ],
+)
+def test_verify_without_tls_is_refused(url):
+    with pytest.raises(SettingsError, match="verify does not turn on TLS"):
+        open_broker(url)
+
+
+@pytest.mark.parametrize(
+    ("url", "options"),
+    [
+        *(
+            (f"{scheme}://host", {})
+            for scheme in ("amqps", "kafka+ssl", "tls", "rediss", "valkeys")
+        ),
+        ("rediss+sentinel://host/service", {}),
+        ("kafka://host?tls=true", {}),
+        ("kafka://host", {"tls": True}),
+        ("kafka://user:secret@host?security.protocol=SASL_SSL", {}),
+        ("kafka://host", {"config": {"security.protocol": "SSL"}}),
+    ],
+)
+def test_verify_is_accepted_with_each_way_to_turn_on_tls(url, options):
+    open_broker(url, verify=True, **options)

@@ -253,20 +253,5 @@ def test_until_empty_outlives_a_database_error(shop, monkeypatch):
     assert not errors
 
 
-@pytest.mark.parametrize(
-    ("url", "warns"),
-    [
-        *((f"{one}://127.0.0.1?verify=true", True) for one in ("amqp", "kafka", "nats", "redis")),
-        ("amqp://127.0.0.1?verify=verify_peer", True),
-        ("amqps://127.0.0.1?verify=verify_peer", False),
-        ("kafka://127.0.0.1?tls=true&verify=true", False),
-        ("amqp://127.0.0.1", False),
-    ],
-)
-def test_verify_without_tls_is_reported(url, warns, caplog):
-    open_broker(url)
-    assert ("does not turn on TLS" in caplog.text) == warns
-
-
 def test_init_says_that_it_left_the_password_out(empty_shop, rabbitmq):
     assert "has no passwords" in empty_shop.cli("init", POSTROOM_BROKER=rabbitmq).out

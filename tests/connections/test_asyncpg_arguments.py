@@ -13,7 +13,7 @@ URL = "postgresql://ann:secret@127.0.0.1/shop"
     ("options", "reason"),
     [
         ({"isolation": "repeatable read"}, "one of .*repeatable_read.*, not 'repeatable read'"),
-        ({"chain": "false"}, "chain must be True or False, not 'false'"),
+        ({"read_only": True}, "has no option 'read_only'; it takes patience, isolation"),
     ],
 )
 def test_a_wrong_option_is_refused_at_once(options, reason):

@@ -249,14 +249,13 @@ async def test_each_message_has_the_configured_settings_and_a_new_snapshot(worke
 
 
 @only_delivered
-@pytest.mark.parametrize("chain", [True, False])
-async def test_no_transaction_is_open_between_messages(worker, chain):
+async def test_no_transaction_is_open_between_messages(worker):
     open_at_commit = []
     worker.on_commit = lambda: open_at_commit.append(worker.open_transactions())
     pool = await worker.open_pool()
     await worker.send("abc")
 
-    await worker.drain(worker.on_asyncpg(begin=asyncpg_transactions(pool, chain=chain)))
+    await worker.drain(worker.on_asyncpg(begin=asyncpg_transactions(pool)))
 
     assert open_at_commit == [0, 0, 0]
 

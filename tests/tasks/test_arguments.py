@@ -30,7 +30,7 @@ from sqlalchemy.orm import Session
 from werkzeug.datastructures import MultiDict
 
 from postroom import Context, Message, Postroom
-from postroom.consumer.task_rules import TICK
+from postroom.abilities.tasks import TICK
 from postroom.errors import InvalidMessage, SettingsError, Undecodable
 from postroom.testing.harness import Harness
 

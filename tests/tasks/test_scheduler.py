@@ -11,11 +11,11 @@ from rich.console import Console as Terminal
 
 from postroom import Postroom, Query, Settings
 from postroom._observers import Observers
+from postroom.abilities.tasks import TICK
 from postroom.cli.outbox_runs import consume_outbox
 from postroom.cli.run_until import RunUntil
 from postroom.cli.views.status import status_document, tables
 from postroom.consumer.scheduler import Scheduler
-from postroom.consumer.task_rules import TICK
 from postroom.drivers import open_store
 from postroom.errors import SchemaMismatch
 from postroom.events import Warned

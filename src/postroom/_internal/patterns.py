@@ -1,12 +1,10 @@
-"""The two released pattern languages, and how to tell that one was written for the other.
+"""The two pattern languages, and how to tell that one was written for the other.
 
 Handlers and topics use AMQP's words. Routes, webhook endpoints and `--ignore` use globs.
 """
 
 from collections.abc import Iterable
 from fnmatch import fnmatchcase
-
-from postroom._internal.combinations import warn_once
 
 
 def is_pattern(name: str) -> bool:
@@ -36,14 +34,13 @@ def matches_glob(globs: Iterable[str], name: str) -> bool:
     return any(fnmatchcase(name, glob) for glob in globs)
 
 
-def check_globs(about: str, globs: Iterable[str]) -> None:
-    """Warn of the wildcards of AMQP and NATS; released programs start with them."""
+def check_globs(about: str, globs: Iterable[str], error: type[Exception] = ValueError) -> None:
+    """Raise `error` for a wildcard of AMQP or NATS, which a glob would take for plain text."""
     for glob in globs:
         words = ["*" if word in {"#", ">"} else word for word in glob.split(".")]
         corrected = ".".join(words)
         if corrected != glob:
-            warn_once(
-                about,
-                f"{glob!r} matches only a type with exactly that name",
-                f"write {corrected!r}: here, * is any text, including dots",
+            raise error(
+                f"{about}: {glob!r} is not a pattern here; write {corrected!r}, in which * is any "
+                "text, including dots. To match # or > itself, write [#] or [>]"
             )

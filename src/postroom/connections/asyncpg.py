@@ -25,6 +25,7 @@ _NOT_BEGUN = (
     "the asyncpg connection is not in a transaction, so the message would be committed alone; "
     "use `async with connection.transaction():`"
 )
+_TRANSACTION_OPTIONS = ("isolation", "readonly", "deferrable")
 _ISOLATION_LEVELS = ("read_uncommitted", "read_committed", "repeatable_read", "serializable")
 _ACQUIRE_TIMEOUT = timedelta(seconds=30)
 _CLOSE_TIMEOUT = 5.0
@@ -112,7 +113,6 @@ def asyncpg_transactions(
     pool: AsyncpgPool | Callable[[], AsyncpgPool],
     *,
     patience: timedelta = _ACQUIRE_TIMEOUT,
-    chain: bool = True,
     **options: Any,
 ) -> "Callable[[], AbstractAsyncContextManager[asyncpg.Connection]]":
     """Return a function that opens a transaction on a pooled connection, for `async with`.
@@ -122,15 +122,13 @@ def asyncpg_transactions(
     `patience`, or if the connection was lost. `options` are passed to `connection.transaction`, for
     example `isolation="serializable"`.
 
-    `chain` is accepted for earlier releases, and has no effect.
-
     An unopened pool is opened by the first transaction. `pool` may also be a factory, such as
     `lambda: asyncpg.create_pool(...)`. It is called on the event loop that uses the pool, so it can
     be passed at import time, when no loop is running.
     """
     if not callable(pool):
         _require_pool(pool)
-    _check_options(chain, options.get("isolation"))
+    _check_options(options)
     pools = Pools(pool)
 
     def begin() -> PooledTransaction:
@@ -147,10 +145,12 @@ def _require_pool(pool: object) -> None:
         )
 
 
-def _check_options(chain: object, isolation: object) -> None:
-    """Refuse wrong values at once; in a consumer, their errors would look like an outage."""
-    if not isinstance(chain, bool):
-        raise SettingsError(f"chain must be True or False, not {chain!r}")
+def _check_options(options: dict[str, Any]) -> None:
+    """Refuse wrong options at once; in a consumer, their errors would look like an outage."""
+    if unknown := sorted(options.keys() - _TRANSACTION_OPTIONS):
+        known = ", ".join(("patience", *_TRANSACTION_OPTIONS))
+        raise SettingsError(f"asyncpg_transactions has no option {unknown[0]!r}; it takes {known}")
+    isolation = options.get("isolation")
     if isolation and isolation not in _ISOLATION_LEVELS:
         levels = ", ".join(_ISOLATION_LEVELS)
         raise SettingsError(f"isolation must be one of {levels}, not {isolation!r}")

@@ -3,9 +3,9 @@
 import re
 from uuid import UUID, uuid5
 
-from postroom.abilities.tasks import DeadWithHook
+from postroom.abilities.tasks import TICK, DeadWithHook
 from postroom.chain import CAUSATION, caused_by, chained, keeping_chain_headers
-from postroom.consumer.task_rules import ERROR, HOOK_SUFFIX, TICK
+from postroom.consumer.task_rules import ERROR, HOOK_SUFFIX
 from postroom.message import Limits, Message
 from postroom.outcome import Dead
 from postroom.route import task_name

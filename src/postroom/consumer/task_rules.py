@@ -8,8 +8,7 @@ from typing import Any
 from uuid import UUID, uuid5
 
 from postroom._internal.clock import to_micros
-from postroom.abilities.tasks import TICK as TICK  # noqa: PLC0414 - release 0.4.0 defined it here
-from postroom.abilities.tasks import ScheduleRecord
+from postroom.abilities.tasks import TICK, ScheduleRecord
 from postroom.consumer.result import Action
 from postroom.message import SENSITIVE, Message
 from postroom.retry import RetryPolicy

@@ -16,7 +16,13 @@ from postroom.consumer.failures import hide_if_sensitive, reason_of
 from postroom.consumer.matching import MatchRule
 from postroom.consumer.receiving.identifier import Identifier
 from postroom.consumer.receiving.identity import UnidentifiedError, identity_error
-from postroom.errors import BrokerUnavailable, CodecUnavailable, Undecodable, UnknownType
+from postroom.errors import (
+    BrokerUnavailable,
+    CodecUnavailable,
+    InvalidOperation,
+    Undecodable,
+    UnknownType,
+)
 from postroom.message import Entry, Message, State
 from postroom.operations.dead.sources import BrokerSource
 from postroom.operations.groups import match_of_delivery, match_of_row, published_topic, receives
@@ -104,7 +110,7 @@ class Rehearser:
         """`receivers` are all consumers of the outbox; `sources` has those whose inbox is read."""
         self._sources = sources
         self._receivers = [consumer.within(sources.postroom.routes) for consumer in receivers]
-        check_globs("--ignore", ignore)
+        check_globs("--ignore", ignore, InvalidOperation)
         self._ignore = ignore
         self._has_ignored = False
         self._types: dict[tuple[str, str | None, Verdict], RehearsedType] = {}

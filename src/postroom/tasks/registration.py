@@ -7,10 +7,10 @@ from datetime import datetime
 from pathlib import PurePath
 from typing import Any
 
-from postroom.abilities.tasks import RunsTasks
+from postroom.abilities.tasks import TICK, RunsTasks
 from postroom.consumer import Consumer
 from postroom.consumer.handler_functions import UNEVALUATED, is_async
-from postroom.consumer.task_rules import ERROR, HOOK_SUFFIX, POSITIONAL, TICK, TaskRules
+from postroom.consumer.task_rules import ERROR, HOOK_SUFFIX, POSITIONAL, TaskRules
 from postroom.errors import SettingsError
 from postroom.message import Message
 from postroom.route import local_type

@@ -13,7 +13,6 @@ from postroom.message import Limits, Message
 from postroom.outbox import SyncOutbox
 from postroom.route import Routes
 from postroom.stores.memory import MemoryStore
-from postroom.testing.assertions import E as E  # noqa: PLC0414 - importable from here in 0.2
 from postroom.testing.assertions import PutAssertions, Record, snapshot
 
 

@@ -47,7 +47,7 @@ from postroom.consumer.failures import reason_of
 from postroom.consumer.receiving.identifier import Identifier
 from postroom.consumer.receiving.identity import identity_error
 from postroom.consumer.registration import Registration
-from postroom.errors import UnknownType
+from postroom.errors import InvalidOperation, UnknownType
 from postroom.message import SENSITIVE, Message
 from postroom.operations.contracts.document import ANY_OUTBOX, published_handlers
 from postroom.operations.contracts.fields import failing_field, renamed_fields
@@ -79,7 +79,7 @@ def rehearse_contracts(
     ignore: Collection[str],
 ) -> Rehearsal:
     """Decode each example as each consumer would; this needs no database and no broker."""
-    check_globs("--ignore", ignore)
+    check_globs("--ignore", ignore, InvalidOperation)
     kept = [contract for contract in contracts if not matches_glob(ignore, contract.template.type)]
     own_types = {sent.declared.name for sent in sent_types(settings)}
     rows: list[RehearsedType] = []

@@ -106,7 +106,7 @@ class StoredMessageTests(StoreHooks):
             ("buried", State.DEAD, False, 10, "given up", None),
         ]
         assert rows[0].message == first
-        assert rows[3].message.expires_at in {expiry, None}  # a driver for 0.4 drops it
+        assert rows[3].message.expires_at == expiry
         assert {(row.route, row.created_at) for row in rows} == {(SHIPPING, now)}
         assert [row.settled_at for row in rows] == [None] * 4 + [now] * 2
 
