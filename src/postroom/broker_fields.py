@@ -21,9 +21,9 @@ Value: TypeAlias = (
 
 
 class _RecordTime(dict[str, "Value"]):
-    """The properties of a received Kafka record, which had none in 0.6.0.
+    """The properties of a received Kafka record.
 
-    Programs copy a received message's properties to a put, and must not start to send its time.
+    Programs copy a received message's properties to a put, and must not send its time with them.
     So the time is no item, and only `properties["timestamp"]` returns it.
     """
 

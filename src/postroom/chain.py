@@ -5,8 +5,7 @@ message until its commit ends. Asyncio tasks inherit the variable, but plain thr
 `context.put` also sets it.
 
 Chain headers are named in the header `x-postroom-chain`, so the services that pass them on need no
-setting. That name is not a reserved one, because an older worker would refuse to put a copy of it.
-Where a message could belong to two chains, it gets the value of neither.
+setting. Where a message could belong to two chains, it gets the value of neither.
 """
 
 import re
@@ -37,10 +36,7 @@ DESTINATION = "postroom-destination"
 """The existing queue or SNS topic that a message came by, if that is not its topic."""
 
 CHAIN = "x-postroom-chain"
-"""Names the message's chain headers, separated by spaces.
-
-It does not begin with `postroom-`, because older releases refuse to put a copy of such a header.
-"""
+"""Names the message's chain headers, separated by spaces."""
 
 Block = Mapping[str, str | None]
 """What the open `chain_headers` blocks set; None removes a header."""

@@ -410,7 +410,7 @@ async def _insert_unique(
             is_first = await claim(message)
         else:
             is_first = await claim(replace(message, type=qualified_type))
-            # Earlier releases and handlers' contexts claim only the short type. So the first
+            # Stored claims and those of handlers' contexts may have only the short type. The first
             # module claims that too, with a marker that lets the other modules skip it.
             marker = replace(message, type=f"{message.type}:per-module")
             if is_first and (await claim(marker) or not unique.may_have_namesake):

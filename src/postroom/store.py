@@ -176,8 +176,6 @@ class RelayStatus:
     """Routes that it serves."""
     paused_routes: tuple[str, ...]
     """Routes whose broker it cannot reach."""
-    obeys_pauses: bool = True
-    """False for a release before 0.3, which ignores an operator's pause."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

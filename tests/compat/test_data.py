@@ -82,6 +82,8 @@ async def check_store(recorded, store, broker, begin, clock):
     assert {entry["state"] for entry in recorded["entries"]} >= {
         *("scheduled", "ready", "waiting", "held", "sent", "dead")
     }
+    for relay in recorded["stats"]["relays"]:
+        relay.pop("obeys_pauses", None)  # it was computed, and no row stores it
     clock.advance(1)  # the time at which the release read these rows
     async with opened(store), opened(broker):
         await store.migrate()

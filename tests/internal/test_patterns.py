@@ -14,7 +14,7 @@ def route(*types):
 
 
 def endpoint(*types):
-    return Endpoint("crm", "https://crm.test/hook", secret_env="CRM_SECRET", types=types)
+    return Endpoint("crm", "https://crm.test/hook", "whsec_YQ==", types=types)
 
 
 @pytest.mark.parametrize("make", [route, endpoint])

@@ -173,16 +173,6 @@ async def test_status_names_the_pause_instead_of_a_stall(system, monkeypatch):
     assert {labels[:2] for labels in gauges if gauges[labels]} == {("default", ""), ("", "billing")}
 
 
-async def test_a_process_of_an_older_release_is_reported(system):
-    await system.postroom.store.lease("old", routes={"default": True}, lease=DAY, renewal=DAY)
-    system.sql("update postroom_relay set routes = ?", '{"default": true}')
-
-    result = await system.operations.pause(route="default", actor=ACTOR)
-
-    assert [warning.code for warning in result.warnings] == ["pause_ignored"]
-    assert "process old ignores the pause" in str((await system.operations.checks()).findings)
-
-
 @pytest.mark.parametrize(
     ("arguments", "text"),
     [

@@ -393,7 +393,6 @@ async def test_cancel_changes_nothing_unless_the_message_runs_or_waits(app):
 @pytest.mark.parametrize(
     ("heartbeat", "outcome"),
     [
-        ({}, "requested"),  # of release 0.5
         ({"cancellations": digest_of([])}, "requested"),
         ({"cancellations": digest_of([M0]), "cancelling": [M0]}, "stopping"),
         ({"cancellations": digest_of([M0])}, "cancelled"),

@@ -129,7 +129,7 @@ async def test_an_interrupted_index_build_is_repeated(sandbox, how):
         migrating = asyncio.ensure_future(store.migrate())
         await until(lambda: sandbox.sql(INDEX))
         await sandbox.put(message("during the build"))
-        # Release 0.1.0 takes this lock whenever it starts with `migrate`.
+        # The migrations of other outboxes in the database take this lock.
         await sandbox.sql("select pg_advisory_xact_lock($1)", MIGRATION_LOCK)
         if how == "cancelled":
             migrating.cancel()

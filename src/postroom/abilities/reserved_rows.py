@@ -33,7 +33,7 @@ SQL_FRAGMENTS = {
 AWAITS_PEER = "it waits for another worker's attempt at it"
 AWAITS_KEY = "it waits for a running message of its key"
 AWAITS_HANDLER = "its handler is still running"
-"""Only release 0.2 writes it."""
+"""Only read: stored rows may still have it."""
 WAS_INTERRUPTED = "its handler was interrupted"
 LEASE_LOST = "the process lost its lease during the call"
 HAS_EXPIRED = "expired while it waited"
@@ -145,7 +145,7 @@ def webhook_ids(id_digest: str, body_digest: str, scope: str) -> tuple[str, str]
 
 
 def notes_id(message_id: str) -> str:
-    """Return the id of a message's notes, which older releases must not show as failures."""
+    """Return the id of a message's notes, which keeps them apart from its failures."""
     return f"postroom:note:{message_id}"
 
 
@@ -190,7 +190,7 @@ class PruneRecord:
 
     @property
     def detail(self) -> str:
-        """The record's `detail`: a sentence for people and for release 0.3, then JSON."""
+        """The record's `detail`: a sentence for people, then JSON."""
         sent = self.sent_before.isoformat() if self.sent_before else None
         inboxes = {name: cutoff.isoformat() for name, cutoff in sorted(self.inbox_before.items())}
         parts = [f"sent before {sent}"] if sent else []
@@ -199,7 +199,7 @@ class PruneRecord:
         if self.archived:
             parts.append("archived")
         fields = {"sent_before": sent, "inbox_before": inboxes, "archived": self.archived}
-        # Without spaces, the JSON is the last word, and 0.3 cannot take it for a part.
+        # Without spaces, the JSON is the last word.
         encoded = json.dumps(fields, separators=(",", ":")).replace(" ", r"\u0020")
         return f"{', '.join(parts)} {encoded}"
 
@@ -227,7 +227,7 @@ def prune_sentence(detail: str) -> str:
 
 
 def _parse_sentence(detail: str) -> dict[str, Any]:
-    """Read a record of release 0.3 or older, or of a store written for those."""
+    """Read a record that has only the sentence, without JSON."""
     sent = _SENT_CUTOFF.match(detail)
     return {
         "sent_before": sent[1] if sent else None,

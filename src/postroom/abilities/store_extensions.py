@@ -17,7 +17,7 @@ IDLE_INTERVALS = 100
 POSITIONS_KEPT = "positions_kept"
 """True in the audit record of a replay that recorded the first seq of each row that it moved."""
 LOAD_AWARE_DRIVERS = frozenset({"memory", "sqlite", "postgresql", "mysql", "mssql"})
-"""Their `lease` takes a `Load` in place of True. Older releases read each of them as true."""
+"""Their `lease` takes a `Load` in place of True."""
 
 
 @runtime_checkable

@@ -171,7 +171,7 @@ class Worker:
     awaiting_turn: Sequence[str] = ()
     """The fingerprints of the messages that wait to run alone, because of earlier crashes."""
     cancellations: str | None = None
-    """A hash of the cancellations that it has read; release 0.5 reads only requests to itself."""
+    """A hash of the cancellations that it has read; None if its store keeps none."""
     cancelling: Sequence[str] = ()
     """The fingerprints of those whose attempts have not ended yet."""
     rate: float = 0
@@ -184,7 +184,7 @@ class Worker:
     """These, `rules` and `effects` include the counts of the ended workers that it has deleted."""
     rules: Sequence[RuleStats] = ()
     effects: int | None = None
-    """How many messages took effect; None for a release that does not count skips."""
+    """How many messages took effect; None in a stored record without this count."""
     last_effect_at: datetime | None = None
     history: Sequence[TypeHistory] = ()
     """That of the ended workers that it has deleted."""

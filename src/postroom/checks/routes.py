@@ -1,16 +1,15 @@
-"""Checks of routes: where they publish, and whether their relays can do that."""
+"""Check where routes publish."""
 
-from collections.abc import AsyncIterator, Collection, Iterable, Iterator, Sequence
+from collections.abc import AsyncIterator, Collection, Iterable, Sequence
 from dataclasses import dataclass, replace
 from itertools import zip_longest
 
 from postroom.broker import APPLY, Broker, RouteInspector, TopologyInspector, TopologyPart
 from postroom.checks.finding import CONSUMER_PATH, Finding
 from postroom.consumer import Consumer
-from postroom.message import FIELDS, Entry, State, declared_types
-from postroom.relay.names import predates_broker_fields
+from postroom.message import Entry, State, declared_types
 from postroom.route import Route, Routes
-from postroom.store import Query, RelayStatus, Store
+from postroom.store import Query, Store
 
 _ROWS_PER_STATE = 200
 _UNSENT = (State.READY, State.WAITING, State.HELD, State.SCHEDULED)
@@ -163,33 +162,4 @@ async def own_topology(
                 fix="unless the broker's URL has declare=true, create it",
                 command=("topology", CONSUMER_PATH, "--apply"),
                 severity="warning",
-            )
-
-
-def older_relays(
-    relays: Iterable[RelayStatus], routes: Routes, rows: Iterable[Entry]
-) -> Iterator[Finding]:
-    """Yield the live relays of 0.5 or older: a problem if their routes need a newer one."""
-    affected = {route.name for route in routes if route.destination}
-    affected |= {row.route for row in rows if FIELDS in row.message.headers}
-    for relay in relays:
-        if not relay.alive or not relay.routes:  # a consumer that is stopping has no routes
-            continue
-        is_older = predates_broker_fields(relay.name)
-        is_affected = not affected.isdisjoint(relay.routes)
-        if is_older:
-            yield Finding(
-                about=f"relay {relay.name}",
-                problem="its name shows Postroom 0.5 or older, which ignores a route's exchange, "
-                "queue or stream, and sends binary keys, tombstones, typed headers and properties "
-                "wrongly",
-                fix="stop or upgrade it now" if is_affected else "upgrade it before you use those",
-                severity="problem" if is_affected else "warning",
-            )
-        elif is_older is None and is_affected:
-            yield Finding(
-                about=f"relay {relay.name}",
-                problem="its release is unknown, because the application has named it",
-                fix="check that it runs Postroom 0.6 or newer, which its routes need",
-                severity="note",
             )

@@ -44,7 +44,7 @@ def with_hook(dead: Dead, consumer: str, call: Message, message_id: str) -> Dead
 
 
 def queued_hook_id(error: str | None) -> str | None:
-    """Return the hook's id in a dead call's error; release 0.4.0 recorded none."""
+    """Return the hook's id in a dead call's error; None if the error names none."""
     match = _QUEUED_ID.search(error or "")
     return None if match is None else match[1]
 

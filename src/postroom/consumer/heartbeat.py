@@ -200,7 +200,7 @@ class Heartbeat:
             return
         self._has_failed = False
         self._timeouts = 0
-        await self._cancellations.apply(requests)
+        self._cancellations.apply(requests)
 
     def _note_failure(self, error: Exception) -> None:
         self._has_failed = True
@@ -255,7 +255,7 @@ class Heartbeat:
         candidates = [
             (worker.started_at, worker.name)
             for worker in workers
-            if worker.consumer == self._options.name and worker.effects is not None
+            if worker.consumer == self._options.name
             if worker.state == "running" and not worker.running
         ]
         return min(candidates)[1] if candidates else None

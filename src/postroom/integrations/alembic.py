@@ -40,7 +40,7 @@ def upgrade_tables(
     stays in the transaction and blocks writers instead. Raises SettingsError for an unknown
     version.
 
-    Version 2 has the tables of release 0.1.0. Version 3 adds failed attempts, 4 the index of sent
+    Version 2 has the basic tables. Version 3 adds failed attempts, 4 the index of sent
     keys, 5 replay positions, 6 failovers, 7 unique puts and schedules, 8 running work and
     debounces, and 9 an index of due rows.
     """

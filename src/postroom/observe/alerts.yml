@@ -249,12 +249,12 @@ groups:
           runbook: guides/runbook.md#postroomoperatorpaused
 
       - alert: PostroomPauseIgnored
-        expr: max by (outbox, route, consumer) (postroom_problems{code="pause_ignored"})
+        expr: max by (outbox, consumer) (postroom_problems{code="pause_ignored"})
         for: 1m
         labels:
           severity: warning
         annotations:
-          summary: "A process ignores an operator's pause of {{ with $labels.route }}route {{ . }}{{ else }}consumer {{ $labels.consumer }}{{ end }}"
+          summary: "A process ignores an operator's pause of consumer {{ $labels.consumer }}"
           command: postroom status
           runbook: guides/runbook.md#postroompauseignored
 

@@ -60,7 +60,7 @@ class AuditHistory:
         """Messages that were sent before then may be pruned."""
         self.replays = Replays()
         self.replays_without_positions = Replays()
-        """Those of release 0.3.0 or older, or of a role that cannot write the positions."""
+        """Those whose audit record lacks `POSITIONS_KEPT`, as for a role without the grant."""
         self.abilities = Abilities(store)
         self._store = store
         self._audit = AuditReader(store)

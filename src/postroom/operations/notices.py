@@ -26,7 +26,7 @@ These are the codes of a `Notice`, by subject:
 - A handler has changed its consumer, or a move or retirement leaves something: `not_moved`,
   `not_retired`, `not_deleted`, `still_subscribed`, `still_declared`, `paused`, `retries_unknown`,
   `messages_ignored`, `version_gaps`, `versions_not_moved`.
-- A pause may not reach every process: `pause_ignored`, `no_heartbeat`, `local_consumers`.
+- A pause may not reach every process: `no_heartbeat`, `local_consumers`.
 - A resumed task may catch up on ticks of its pause: `ticks_not_covered`.
 - Rows or files were left out of an archive or its reading: `not_archived`, `not_read`.
 - A prune kept a consumer's ids, or messages of external routes: `longer_retention`,
@@ -100,11 +100,6 @@ def paused_by(pause: Pause) -> str:
     """Return who made the pause, when, and why."""
     text = f"paused by {pause.actor} since {pause.since:%Y-%m-%d %H:%M:%SZ}"
     return f"{text}: {pause.reason}" if pause.reason else text
-
-
-def pause_ignored(process: str) -> str:
-    """Return the sentence about a process of an older release."""
-    return f"process {process} ignores the pause, because it is older than 0.3; stop or upgrade it"
 
 
 def broker_title(name: str) -> str:

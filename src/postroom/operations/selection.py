@@ -169,11 +169,6 @@ def live_relays(relays: Iterable[RelayStatus], route: str) -> list[RelayStatus]:
     return [one for one in relays if one.alive and route in one.routes]
 
 
-def ignoring_pauses(relays: Iterable[RelayStatus], route: str) -> list[str]:
-    """Return the names of the route's live processes that are too old to obey a pause."""
-    return [relay.name for relay in live_relays(relays, route) if not relay.obeys_pauses]
-
-
 def matching_sent(rows: Sequence[SentRow], selection: Selection) -> list[SentRow]:
     """Return the outbox rows that match; the selection's consumer is ignored."""
     routes = {

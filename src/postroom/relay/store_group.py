@@ -4,7 +4,7 @@ Invariant: a route skips its own polls and sweeps only for a moment after the gr
 it. If the group's poll fails or hangs, each route reads by itself again, so no message is stuck.
 
 If each worked alone, 30 idle consumers would read all 1,984 lane rows 30 times a second, and each
-commit would cause 30 reads. Each member keeps its own lease row, which older releases read.
+commit would cause 30 reads. Each member keeps its own lease row.
 
 An idle route still sweeps every `idle_poll`, or every twentieth `sweep` if that is sooner. Two rare
 things can wait that long: a held row whose head was deleted with plain SQL, and the removal of a

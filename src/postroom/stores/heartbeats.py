@@ -20,7 +20,7 @@ class Heartbeat:
     suspected_at: int | None
     """When another relay first found the lease expired; a renewal clears it."""
     routes: Mapping[str, int]
-    """By route: its `Load`, or 0 if it cannot reach it; a bool from a release before 0.3."""
+    """By route: its `Load`, or 0 if it cannot reach it; a stored row may have a bool."""
 
     def expired(self, now: int) -> bool:
         """Whether the lease has expired, or the clock was set back to before the heartbeat."""
@@ -45,7 +45,6 @@ class Heartbeat:
             lanes=lanes,
             routes=tuple(self.routes),
             paused_routes=tuple(route for route, able in self.routes.items() if not able),
-            obeys_pauses=not any(isinstance(able, bool) for able in self.routes.values()),
         )
 
 

@@ -21,10 +21,7 @@ from postroom.statement import Scalar
 from postroom.store import Addressed, AuditRecord, InboxStatus, RelayStatus, inbox_route
 
 REPLAY_MARK = "[postroom-replay]"
-"""Begins the `error` column while `Entry.replayed` holds; equals the query `replay-mark`.
-
-That column needs no migration. An older relay ignores the mark, and removes it after a refusal.
-"""
+"""Begins the `error` column while `Entry.replayed` holds; equals the query `replay-mark`."""
 _SHOWN = 255
 _ATTEMPTS, _VERSION, _HEADERS, _PAYLOAD = 6, 7, 18, 19
 """Indexes of the columns that are validated or handled specially."""

@@ -39,7 +39,7 @@ from postroom.tasks.annotations import (
 _SHAPES = "$types"
 """The payload's key for the shapes of `codecs/task_values.py`; no parameter can have this name."""
 _MAX_UNSET_HEADER = 1000
-"""Bytes; a longer value goes compressed among the shapes, which release 0.4 does not take."""
+"""Bytes; a longer value goes compressed among the shapes, instead of in a header."""
 _VARIADIC = (Parameter.VAR_POSITIONAL, Parameter.VAR_KEYWORD)
 _POSITIONAL = (Parameter.VAR_POSITIONAL, Parameter.POSITIONAL_ONLY)
 _JSON_TYPES = (str, int, float, bool, NoneType, list, dict, Any, object)

@@ -73,7 +73,7 @@ async def keep_each_body(
         await run(store.unmark(id_mark))
         _log.warning(
             "webhook %s for %s counts as a duplicate by its id alone: no digest of the first "
-            "body is recorded, as after an upgrade from 0.3.0",
+            "body is recorded",
             message.id,
             consumer.name,
         )

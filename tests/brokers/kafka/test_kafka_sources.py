@@ -420,7 +420,7 @@ async def test_copied_headers_do_not_identify_a_record_with_another_value(reader
     assert [sample.message for sample in samples] == [mirrored, derived]
 
 
-def test_a_digest_that_an_older_release_has_forwarded_is_ignored():
+def test_a_digest_of_another_id_is_ignored():
     headers = list((dict(record_of(ORDERED).headers) | {"postroom-id": b"m-2"}).items())
 
     assert without_copied_identity(headers, b"2") == headers

@@ -58,7 +58,6 @@ async def test_a_new_id_and_a_reader_are_no_failover_but_a_promotion_is(flavour)
             await running.check(max_age=0)
 
             assert warnings == []
-            # Earlier releases compare this text with the server's.
             records = query(primary.url, "select server, previous from postroom_server")
             assert records == [(running.server.encode(), None)]
             assert running.server.startswith("server 3")

@@ -33,10 +33,7 @@ DELIVER_AT, EXPIRES_AT = "postroom-deliver-at", "postroom-expires-at"
 HEADERS = "postroom-headers"
 """All of a message's headers as a JSON object: Debezium cannot split that column."""
 DIGEST = "x-postroom-digest"
-"""Checksums of the id and the value, which show that another program has copied our headers.
-
-Releases up to 0.5 would refuse to forward a message with a new header that starts with `PREFIX`.
-"""
+"""Checksums of the id and the value, which show that another program has copied our headers."""
 
 # Extra headers of a dead letter: its origin and the reason.
 TOPIC, PARTITION, OFFSET = "postroom-topic", "postroom-partition", "postroom-offset"
@@ -315,7 +312,7 @@ def without_copied_identity(headers: Headers, value: bytes | None) -> Headers:
     """
     by_name = dict(headers)
     id_checksum, _, value_checksum = (by_name.get(DIGEST) or b"").partition(b" ")
-    # Release 0.5 forwards a digest like any other header, beside a new id.
+    # A stored record may have another message's digest, forwarded beside its own id.
     is_for_this_id = id_checksum == b"%08x" % crc32(by_name.get(ID) or b"")
     if not is_for_this_id or value_checksum == b"%08x" % crc32(value or b""):
         return headers

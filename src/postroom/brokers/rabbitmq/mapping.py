@@ -404,7 +404,7 @@ def _user_headers(properties: Properties) -> Mapping[str, str]:
 def _is_ordinary(properties: Properties) -> bool:
     """Whether Postroom sent it without broker fields or a destination."""
     headers = properties.headers
-    is_ours = LANE in headers or _SEQ in headers  # release 0.2 did not always send the lane
+    is_ours = LANE in headers or _SEQ in headers  # a queued message may lack the lane
     return is_ours and _DIGEST not in headers and properties.fields.keys() == _USUAL
 
 

@@ -141,7 +141,7 @@ class Subscription(BufferedSubscription["RabbitmqDelivery"]):
                 break
             _log.warning(
                 "subscribing to queue %s again with an earlier consumer's prefetch of %d, to keep "
-                "the order of requeued messages; a standby that runs Postroom 0.2 can reorder them",
+                "the order of requeued messages",
                 self.queues[0],
                 recorded,
             )

@@ -158,7 +158,7 @@ class Names:
 
     @property
     def partitioned(self) -> str:
-        """The marker exchange that exists while any group has partitions; relays of 0.2 read it."""
+        """A marker exchange that nothing reads; the `doctor` of 0.8 reports it if it is missing."""
         return f"{self.prefix}.partitioned"
 
     def dead(self, group: str) -> str:

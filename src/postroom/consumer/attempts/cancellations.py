@@ -13,12 +13,11 @@ import asyncio
 import math
 import time
 from collections.abc import Mapping
-from contextlib import suppress
 
 from postroom._internal.clock import aligned
 from postroom._internal.combinations import warn_once
 from postroom.abilities.optional import KeepsCancellations
-from postroom.abilities.reserved_rows import all_workers, digest_of
+from postroom.abilities.reserved_rows import digest_of
 from postroom.abilities.workers import fingerprint
 from postroom.consumer.attempts.running import RunningAttempts
 from postroom.consumer.attempts.stopping import HandlerStopper
@@ -108,14 +107,6 @@ class Cancellations:
             self._known_at_last_tick = set(self._actors)
             await asyncio.sleep(running.tick if self._actors else aligned(running.tick))
 
-    async def apply(self, requests: Mapping[str, str]) -> None:
-        """Interrupt attempts for the requests that name only this worker, as release 0.5 sends."""
-        options = self._options
-        if requests and options.broker and isinstance(options.store, KeepsCancellations):
-            with suppress(StoreError):  # without the grant, a redelivery runs again
-                for message in [attempt.message for attempt in self._running.attempts]:
-                    if actor := requests.get(fingerprint(message.id)):
-                        name = all_workers(options.name)
-                        await options.store.request_cancel(name, message.id, actor=actor)
-                return  # `watch` interrupts them
+    def apply(self, requests: Mapping[str, str]) -> None:
+        """Interrupt attempts for requests to this worker, if the store keeps no cancellations."""
         self._stopper.cancel(requests)

@@ -65,7 +65,7 @@ class IdentifiedDelivery:
         self.is_key_unknown = False
         """Whether it cannot be handled now, and may get a key after a fix."""
         self.former_id: str | None = None
-        """The broker's id, under which Postroom up to 0.3.0 may have handled or stored it."""
+        """The broker's id, under which the inbox may already have the message."""
         self._delivery = delivery
         self._requeued = requeued
 

@@ -1,7 +1,7 @@
 """Let a long attempt hold only its key, so that its lane can move to another process.
 
 Invariant: a message that was handed over starts nowhere else while its worker lives. Its row waits
-like a retry, which every release understands: the lane's owner holds the later rows of its key.
+like a retry: the lane's owner holds the later rows of its key.
 The worker moves the due time ahead, as it renews a lease, and settles the row itself.
 
 The row's error names the worker, and fences its commit and its settle in place of the lane's epoch.

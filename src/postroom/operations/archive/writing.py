@@ -28,7 +28,7 @@ async def archive_sent(
     store = database.abilities.require_archivable()
     folder = folder_of(archive, sources.postroom.name, database.owner)
     lines: dict[int, bytes] = {}
-    sensitive: list[int] = []  # kept by a relay before 0.4; deleted without a line
+    sensitive: list[int] = []  # such sent rows are deleted without a line
     deleted = size = 0
 
     async def flush() -> int:

@@ -1,6 +1,6 @@
 """Cancel a message that runs or waits, and wait until its workers have confirmed that.
 
-A worker that has not confirmed a cancellation may be frozen, just killed, or of an older release.
+A worker that has not confirmed a cancellation may be frozen, or just killed.
 On SQLite, a request is not audited while a handler keeps the write lock, and cancellations are
 files for the same reason. A task's dead row is enough to keep the call from running, so its
 cancellation is deleted once the call is seen to be dead.
@@ -184,7 +184,7 @@ class _Request:
         return "cancelled" if (row.error or "").startswith(CANCELLED_BY) else "failed"
 
     def _reported_outcome(self, workers: Sequence[Worker]) -> CancelOutcome | None:
-        """Return a success in the heartbeats, or any outcome at a worker of release 0.5."""
+        """Return a success in the heartbeats, or any outcome if no cancellation is kept."""
         if self.attempt is None or self.worker is None:
             return None
         # Times shift a little between heartbeats; an earlier attempt ended well before this.

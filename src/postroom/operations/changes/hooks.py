@@ -147,8 +147,8 @@ _WARNINGS: dict[HookState, tuple[str, str]] = {
     "unknown": (
         "hook_unknown",
         (
-            "release 0.4.0 did not record whether an on_failure hook has run, which a replay does "
-            "not undo: name the application (--app) to check {calls}"
+            "the dead letter does not record whether an on_failure hook has run, which a replay "
+            "does not undo: name the application (--app) to check {calls}"
         ),
     ),
     "call_gone": (
@@ -192,7 +192,7 @@ def _describe(refs: Sequence[MessageRef], state: HookState, template: str) -> st
 
 
 async def hooks_of_key(abilities: Abilities, key: str, call_ids: Collection[str]) -> list[KeyRow]:
-    """Return the hooks of a key's calls; those of release 0.4.0 name only their call."""
+    """Return the hooks of a key's calls; a stored hook may name only its call."""
     return [
         KeyRow(row.route, row.message.id, row.state)
         async for row in _all_hooks(abilities)

@@ -10,14 +10,13 @@ from postroom.checks.takeovers import START_ANEW, UNFINISHED, WAITS, consumer_de
 from postroom.errors import ConsumerNotFound, InvalidOperation, StoreUnavailable
 from postroom.operations.changes.execute import announce, checked_actor, one_line
 from postroom.operations.changes.schedules import cover_pause, find_schedule
-from postroom.operations.notices import Notice, pause_ignored
-from postroom.operations.selection import ignoring_pauses, live_relays
+from postroom.operations.notices import Notice
+from postroom.operations.selection import live_relays
 from postroom.operations.sources import Database, Sources
 from postroom.settings import suggestion
 from postroom.store import (
     MAX_PAUSE_REASON,
     Pause,
-    RelayStatus,
     consumer_of,
     inbox_route,
     periodic_route,
@@ -149,13 +148,10 @@ async def _check_route(sources: Sources, name: str) -> None:
 
 
 async def _warnings(sources: Sources, database: Database, route: str) -> list[Notice]:
+    if periodic_task_of(route):
+        return []
     relays = (await database.abilities.quick_stats()).relays
-    if periodic := periodic_task_of(route):
-        return await _task_warnings(database, live_relays(relays, inbox_route(periodic[0])))
-    warnings = [
-        Notice(code="pause_ignored", message=pause_ignored(process))
-        for process in ignoring_pauses(relays, route)
-    ]
+    warnings = []
     if not live_relays(relays, route):
         text = f"no process of {route_title(route)} has a heartbeat in {database.title}"
         if consumer_of(route):
@@ -168,11 +164,3 @@ async def _warnings(sources: Sources, database: Database, route: str) -> list[No
         text = f"{database.title} belongs to no outbox, so the pause covers the messages of all"
         warnings.append(Notice(code="shared_inbox", message=text))
     return warnings
-
-
-async def _task_warnings(database: Database, processes: Sequence[RelayStatus]) -> list[Notice]:
-    """Releases that record no workers do not know the pause of a task either."""
-    recorded = {worker.name for worker in await database.abilities.workers()}
-    names = ", ".join(process.name for process in processes if process.name not in recorded)
-    text = f"if they run release 0.4 or older, these processes ignore the pause: {names}"
-    return [Notice(code="pause_ignored", message=text)] if names else []

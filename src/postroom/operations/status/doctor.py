@@ -14,7 +14,7 @@ from postroom.checks import consumer as consumer_checks
 from postroom.checks import store as store_checks
 from postroom.checks import third_party
 from postroom.checks.finding import POSTROOM, Finding, Program, diagnosed
-from postroom.checks.routes import RouteCheck, older_relays, own_topology, unsent_rows
+from postroom.checks.routes import RouteCheck, own_topology, unsent_rows
 from postroom.checks.takeovers import takeover_warnings
 from postroom.connections.outages import too_many_connections
 from postroom.connections.sqlstates import STATEMENT_TIMEOUT
@@ -303,7 +303,6 @@ class Checker:
                 self._unsent_rows = await unsent_rows(self._postroom.store, with_rows)
                 async for finding in unsent_to_old_topics(self._sources, self._unsent_rows):
                     self._add(finding)
-            self._findings += older_relays(status.relays, routes, self._unsent_rows)
             self._health = [health for health in status.findings if health.severity == "problem"]
             self._findings += [health for health in status.findings if health.severity != "problem"]
             self._findings += filter(None, map(_as_finding, status.warnings))

@@ -28,7 +28,7 @@ from postroom.consumer import Consumer
 from postroom.message import State
 from postroom.operations.groups import consumer_of_group
 from postroom.operations.members import AnyApp, outboxes_of
-from postroom.operations.notices import Notice, broker_title, counted, pause_ignored, paused_by
+from postroom.operations.notices import Notice, broker_title, counted, paused_by
 from postroom.operations.passive import can_ping
 from postroom.operations.running import AWAITS_TURN
 from postroom.operations.sources import Sources
@@ -185,8 +185,6 @@ def _pause_findings(part: RouteStatus | ConsumerStatus, *arguments: str) -> Iter
             ProblemCode.OPERATOR_PAUSED, about, paused_by(pause), *command, route=route
         )
         yield replace(finding, severity="warning")
-        for name in part.pause_ignored_by:
-            yield _problem(ProblemCode.PAUSE_IGNORED, about, pause_ignored(name), route=route)
 
 
 def _still_subscribed(
@@ -203,7 +201,7 @@ def _still_subscribed(
                 code=ProblemCode.PAUSE_IGNORED,
                 about=f"group {group}",
                 problem="a process is still subscribed during an operator's pause",
-                fix="unless its handler is still running, it is older than 0.3, or cannot read "
+                fix="unless its handler is still running, it is frozen, or cannot read "
                 "this database or record its heartbeat there; see its log",
                 consumer=name,
             )

@@ -40,8 +40,6 @@ class RouteStatus:
     blocked_keys: int = 0
     operator_pause: Pause | None = None
     """Set from `postroom pause` until `resume`."""
-    pause_ignored_by: Sequence[str] = ()
-    """The live processes that are too old to obey `operator_pause`."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -72,8 +70,6 @@ class ConsumerStatus:
     """Its last heartbeat, if no process is alive and one did not stop cleanly."""
     operator_pause: Pause | None = None
     """Set from `postroom pause` until `resume`."""
-    pause_ignored_by: Sequence[str] = ()
-    """The live processes that are too old to obey `operator_pause`."""
     workers: Sequence[Worker] = ()
     """Its processes, including those that have recently stopped or were lost."""
     started: int = 0

@@ -47,7 +47,6 @@ from postroom.operations.notices import Notice, first_line
 from postroom.operations.passive import can_browse, ping
 from postroom.operations.running import pausing_messages, running_messages
 from postroom.operations.selection import (
-    ignoring_pauses,
     known_consumers,
     live_relays,
 )
@@ -612,7 +611,6 @@ async def _route_status(
         blocked_keys=max(stats.blocked_by_route.get(route, 0) - len(running_keys), 0),
         errors=tuple(sorted({first_line(row.error) for row in rows if row.error})[:_MAX_ERRORS]),
         operator_pause=pauses.get(route),
-        pause_ignored_by=tuple(ignoring_pauses(stats.relays, route) if route in pauses else ()),
     )
 
 

@@ -17,7 +17,7 @@ from postroom.stores.sql.unsupported_servers import problem_of, problems_of_vers
 T = TypeVar("T")
 
 _INDEX_LOCK = MIGRATION_LOCK - 1
-"""A separate lock, because release 0.1.0 takes the migration lock in every `migrate` call."""
+"""A separate lock, so that a long build does not block the migrations of other outboxes."""
 _LOCK_TIMEOUT = "100ms"
 """Writers queue behind an ALTER TABLE that waits for its lock, so it must give up quickly."""
 _RETRY_DELAY = 0.4

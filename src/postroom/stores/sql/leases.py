@@ -125,7 +125,6 @@ def _heartbeat_rows(requests: Sequence[Renewal]) -> list[dict[str, object]]:
     """Return one row for each relay, ordered by name to avoid deadlocks."""
     rows = {}
     for request in requests:
-        # Releases that ignore pauses write true and false, and read 1 and 0 alike.
         served = json.dumps({route: int(reachable) for route, reachable in request.routes.items()})
         lease = span_micros(request.lease)
         rows[request.relay] = {"name": request.relay, "lease": lease, "routes": served}

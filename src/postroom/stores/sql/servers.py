@@ -90,7 +90,7 @@ async def _update_record(
     await tx.change("lock-leases")  # only one process may report the change as new
     recorded = await tx.value("recorded-server", consumer=consumer)
     if await _is_former_name(tx, recorded, server):
-        # Earlier releases compare the text, and would pause.
+        # The server may forget its former identity, as MariaDB does with its binary log.
         await tx.change("rename-server", consumer=consumer, server=server)
         recorded = server
     replaced = unrecorded_change(recorded, previous, server)

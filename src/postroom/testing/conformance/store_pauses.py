@@ -31,7 +31,6 @@ class PausingTests(StoreHooks):
         assert isinstance(after, LeasedLanes)
         assert (during.pauses, after.pauses) == ((pause,), ())
         assert during == after
-        assert [relay.obeys_pauses for relay in (await stage.store.stats()).relays] == [True]
         resumed, paused = await stage.store.audit(limit=9)
         assert (resumed.action, resumed.actor) == ("resume", "bob")
         assert (paused.action, paused.actor) == ("pause", "ann")
