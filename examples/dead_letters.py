@@ -5,7 +5,8 @@ from collections import Counter
 from dataclasses import dataclass
 from datetime import timedelta
 
-from postroom import Postroom, Query, Relay, RetryPolicy, Route, Settings, State, message
+from postroom import Postroom, Query, Relay, RetryPolicy, Route, Settings, message
+from postroom.operations import Operations, Selection
 from postroom.stores.memory import MemoryStore
 from postroom.testing.clock import ManualClock
 from postroom.testing.scripted import ScriptedBroker
@@ -24,7 +25,8 @@ clock = ManualClock()
 store = MemoryStore(clock=clock)
 broker = ScriptedBroker(clock=clock)
 settings = Settings(routes=[Route(retry=RetryPolicy(max_attempts=2), on_dead="park")])
-app = Postroom(settings, store=store, broker=broker, actor="ann")
+app = Postroom(settings, store=store, broker=broker)
+operations = Operations(app)
 relay = Relay(store, broker, routes=app.routes, clock=clock)  # app.relay() uses the real time
 
 
@@ -38,7 +40,7 @@ async def work(seconds: int) -> None:
 
 async def show(moment: str) -> None:
     """Print what rests in the outbox."""
-    entries = await app.desk.find(Query())
+    entries = await store.find(Query(), limit=100)
     states = Counter(entry.state.value for entry in entries)
     print(f"{moment}: {', '.join(f'{n} {state}' for state, n in sorted(states.items()))}")
 
@@ -55,11 +57,11 @@ async def main() -> None:
     await work(seconds=10)
     await show("refused twice")
 
-    dead = Query(states=[State.DEAD])
-    for entry in await app.desk.find(dead):
-        print(f"dead after {entry.attempts} attempts: {entry.error}")
-    print(f"a replay would send {await app.desk.replay(dead, dry_run=True)}")
-    await app.desk.replay(dead)
+    for dead in (await operations.dead_letters()).messages:
+        print(f"dead after {dead.attempts} attempts: {dead.error}")
+    replay = operations.replay_dead(Selection())
+    print(f"a replay would send {(await replay.preview()).count}")
+    await replay.apply(actor="ann")
     await work(seconds=5)
     await show("replayed")
 

@@ -11,9 +11,10 @@ from http.client import HTTPConnection
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from threading import Thread
 
-from postroom import CallContext, Context, Postroom, Query, RetryPolicy, Settings, State, message
+from postroom import CallContext, Context, Postroom, RetryPolicy, Settings, message
 from postroom.connections import sqlite3_transactions
 from postroom.events import Committed, DeadLettered, Event
+from postroom.operations import Operations, Selection
 
 
 @message("shop.order-placed", key="order_id")
@@ -135,7 +136,7 @@ async def main() -> None:
             async with app.running_relay():
                 await start(service, "killed")
                 await start(service, "failed")
-                await app.desk.replay(Query(states=[State.DEAD]))
+                await Operations(app).replay_dead(Selection()).apply(actor="ann")
                 await start(service, "succeeded")
             service.shutdown()
     print(f"keys: {len(set(service.keys))}; charged: {sum(service.charged.values())} cents")

@@ -2,7 +2,6 @@
 
 import asyncio
 from dataclasses import replace
-from datetime import UTC, datetime, timedelta
 from pathlib import Path
 from typing import Any
 
@@ -82,7 +81,7 @@ async def test_a_message_goes_all_the_way(settings: Settings) -> None:
             relay.wake()
             await handled.wait()
 
-        assert not (await postroom.desk.stats()).relays
+        assert not (await postroom.store.stats()).relays
     assert seen == [7]
 
 
@@ -136,7 +135,7 @@ async def test_the_relay_has_the_options_and_observers_of_the_whole(settings: Se
         stop.set()
         await running
 
-        (entry,) = await postroom.desk.find(Query(ids=(message_id,)))
+        (entry,) = await postroom.store.find(Query(ids=(message_id,)), limit=100)
         assert entry.state is State.SENT
 
 
@@ -180,24 +179,10 @@ async def test_the_end_closes_both(tmp_path: Path) -> None:
     )
     async with Postroom(settings) as postroom:
         await postroom.store.migrate()
-        assert (await postroom.desk.stats()).schema_version == 8
+        assert (await postroom.store.stats()).schema_version == 8
 
     with pytest.raises(StoreError, match="not open"):
-        await postroom.desk.stats()
-
-
-async def test_what_people_do_is_written_down_under_their_name(settings: Settings) -> None:
-    async with Postroom(settings, actor="ann") as postroom:
-        store = postroom.store
-        assert isinstance(store, MemoryStore)
-        with store.begin() as transaction:
-            later = datetime.now(UTC) + timedelta(days=1)
-            postroom.sync_outbox.put(transaction, OrderPlaced(1), deliver_at=later)
-
-        await postroom.desk.discard(Query(states=(State.SCHEDULED,)))
-
-        (record,) = await postroom.desk.audit()
-        assert (record.actor, record.action, record.count) == ("ann", "discard", 1)
+        await postroom.store.stats()
 
 
 async def test_a_consumer_follows_the_routes_of_whoever_runs_it() -> None:
@@ -222,7 +207,7 @@ async def test_a_consumer_follows_the_routes_of_whoever_runs_it() -> None:
             await happened.wait()
         (forwarded,) = [
             entry
-            for entry in await postroom.desk.find(Query(route=mail.name))
+            for entry in await postroom.store.find(Query(route=mail.name), limit=100)
             if entry.message.type == "mail.forwarded"
         ]
 

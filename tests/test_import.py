@@ -89,7 +89,7 @@ def test_a_worker_loads_no_other_command():
 
 
 def test_submodules_are_attributes_of_the_package():
-    assert "desk" in modules_after("import postroom; postroom.desk.Desk; postroom.observe")
+    assert "inbox" in modules_after("import postroom; postroom.inbox.Inbox; postroom.observe")
     assert not hasattr(postroom, "Relai")
 
 

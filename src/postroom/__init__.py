@@ -38,7 +38,6 @@ from postroom.tasks import Task
 
 if TYPE_CHECKING:
     from postroom.consumer.lifespans import worker_lifespan
-    from postroom.desk import Desk
     from postroom.inbox import Inbox
     from postroom.outboxes import Outboxes, TenantConsumer
     from postroom.relay import Relay
@@ -46,7 +45,6 @@ else:
     __getattr__, __dir__ = lazy_exports(
         __name__,
         {
-            "Desk": "desk",
             "Inbox": "inbox",
             "Outboxes": "outboxes",
             "Relay": "relay",
@@ -68,7 +66,6 @@ __all__ = [
     "Codec",
     "Consumer",
     "Context",
-    "Desk",
     "Entry",
     "IgnoreStale",
     "Inbox",

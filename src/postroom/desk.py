@@ -1,22 +1,23 @@
-"""The operator API: find, replay, discard, release and prune rows."""
+"""Change the rows of one store, and tell the observers.
 
-from collections.abc import Iterable, Mapping, Sequence
+Internal: it has no guards against duplicates, so programs use `Operations`.
+"""
+
+from collections.abc import Iterable, Mapping
 from dataclasses import replace
 from datetime import datetime, timedelta
 
-from postroom._internal.arguments import check_arguments
 from postroom._observers import Observers
 from postroom.abilities.optional import Abilities
 from postroom.abilities.running_rows import refusal, running_rows
 from postroom.abilities.store_extensions import IDLE_INTERVALS
-from postroom.errors import SettingsError
 from postroom.events import DeskActed, Observer
-from postroom.message import Entry, State
-from postroom.store import AuditRecord, InboxStatus, Query, Stats, Store, consumer_of
+from postroom.message import State
+from postroom.store import Query, Store, consumer_of
 
 
 class Desk:
-    """Operator commands for rows that are not in flight.
+    """Replays, discards, releases and prunes rows that are not in flight.
 
     Every change takes a limit and is recorded in the audit log under `actor`. With `dry_run=True`,
     it only counts exactly what the same call would change. `replay` and
@@ -27,19 +28,10 @@ class Desk:
         self, store: Store, *, actor: str = "", observers: Iterable[Observer] = ()
     ) -> None:
         """Operate on `store`, and record changes under the name `actor`."""
-        check_arguments(Desk.__init__, SettingsError, store=store, actor=actor, observers=observers)
         self._store = store
         self._abilities = Abilities(store)
         self._actor = actor
         self._observers = Observers(observers)
-
-    async def stats(self) -> Stats:
-        """Return counts and ages; needs no relay."""
-        return await self._store.stats()
-
-    async def find(self, query: Query, *, limit: int = 100) -> Sequence[Entry]:
-        """Return matching rows in `seq` order."""
-        return await self._store.find(query, limit=limit)
 
     async def replay(self, query: Query, *, limit: int = 1000, dry_run: bool = False) -> int:
         """Send matching dead rows again (sent or waiting ones if the query names that state)."""
@@ -100,7 +92,7 @@ class Desk:
         return sent, inbox
 
     async def _store_to_prune(self) -> Store:
-        """Return the store; an application's desk first verifies the rows of external routes."""
+        """Return the store; `VerifyingDesk` first verifies the rows of external routes."""
         return self._store
 
     async def prune_old(
@@ -111,13 +103,13 @@ class Desk:
         Inbox retention pauses while a consumer is idle. A message that is redelivered after a long
         outage is therefore still detected as a duplicate, even if pruning runs first. A consumer
         that has recorded a longer retention than `inbox` keeps its rows for that long. Handlers
-        with `inbox=False` count as active when they change key versions. An application's desk
+        with `inbox=False` count as active when they change key versions. `VerifyingDesk`
         prunes their versions by calendar time if no message waits for the consumer.
         """
-        old = {status.consumer: status.old_before for status in await self.inboxes(window=inbox)}
+        old = await self._inbox_cutoffs(inbox)
         longer = await longer_retentions(self._store, filter(old.get, old), than=inbox)
         for window in set(longer.values()):
-            cutoffs = {row.consumer: row.old_before for row in await self.inboxes(window=window)}
+            cutoffs = await self._inbox_cutoffs(window)
             old |= {name: cutoffs.get(name) for name in longer if longer[name] == window}
         old |= await self._version_cutoffs(old, inbox)
         return await self.prune(
@@ -126,6 +118,9 @@ class Desk:
             limit=limit,
             dry_run=dry_run,
         )
+
+    async def _inbox_cutoffs(self, window: timedelta) -> dict[str, datetime | None]:
+        return {row.consumer: row.old_before for row in await self._store.inboxes(window=window)}
 
     async def _version_cutoffs(
         self, inbox_cutoffs: Mapping[str, datetime | None], retention: timedelta
@@ -149,17 +144,9 @@ class Desk:
         return cutoffs
 
     async def _is_drained(self, consumer: str, before: datetime) -> bool:
-        """Return whether no older message waits for it; only an application's desk can tell."""
+        """Return whether no older message waits for it; only `VerifyingDesk` can tell."""
         del consumer, before
         return False
-
-    async def inboxes(self, *, window: timedelta) -> Sequence[InboxStatus]:
-        """Return each consumer's inbox status; rows beyond `window` of active time are old."""
-        return await self._store.inboxes(window=window)
-
-    async def audit(self, *, limit: int = 100) -> Sequence[AuditRecord]:
-        """Return the audit log, newest first."""
-        return await self._store.audit(limit=limit)
 
     async def record(self, action: str, *, detail: str, count: int) -> None:
         """Audit a change that was made outside the store, such as to a broker's dead letters.

@@ -122,7 +122,7 @@ async def test_one_broker_falls_silent_and_the_other_goes_on(
         proxy.restore()
         await shop.until(MAIL, sent=20, unless=events.Dead)
 
-        rows = await shop.postroom.desk.find(Query(), limit=2000)
+        rows = await shop.postroom.store.find(Query(), limit=2000)
 
     assert isinstance(paused, events.Paused)
     assert paused.route == "default"

@@ -185,7 +185,7 @@ async def test_relays_prune_by_themselves_if_told(store: MemoryStore) -> None:
         stop.set()
         await running
 
-        (record,) = await postroom.desk.audit()
+        (record,) = await postroom.store.audit(limit=100)
     assert (record.actor, record.action) == ("relay", "prune")
 
 

@@ -17,6 +17,7 @@ from confluent_kafka.admin import AdminClient, NewTopic
 from psycopg2.extras import LogicalReplicationConnection
 
 from postroom import Message, Postroom, Settings
+from postroom.app.wiring import resources_of
 from postroom.checks.published import Verifier
 from postroom.desk import Desk
 from postroom.events import Warned
@@ -399,7 +400,8 @@ def test_two_verifiers_at_once_mark_and_delete_each_row_once(site):
 
     async def prune():
         async with Postroom(site.settings, observers=[events.append]) as app:
-            return (await app.desk.prune(sent_before=datetime.now(UTC)))[0]
+            desk = resources_of(app).new_desk("relay")
+            return (await desk.prune(sent_before=datetime.now(UTC)))[0]
 
     async def prune_twice():
         with psycopg.connect(site.url) as lock_holder:
@@ -439,13 +441,13 @@ def test_the_first_prune_warns_of_an_overdue_row(site):
 
 
 @pytest.mark.soak
-def test_a_strict_store_needs_an_applications_desk(site, caplog):
+def test_a_strict_store_needs_a_verifying_desk(site, caplog):
     site.set_verify_external("true")
     site.skip_one()
 
     async def prune():
         async with Postroom(site.settings) as app:
-            desks = Desk(app.store), app.desk
+            desks = Desk(app.store), resources_of(app).new_desk("relay")
             return [await desk.prune(sent_before=datetime.now(UTC)) for desk in desks]
 
     assert asyncio.run(prune()) == [(0, 0), (2, 0)]

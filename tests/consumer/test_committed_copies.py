@@ -7,9 +7,10 @@ from datetime import timedelta
 
 import pytest
 
-from postroom import Desk, Query, State, events
+from postroom import Query, State, events
 from postroom.brokers.memory import MemoryBroker
 from postroom.connections import run
+from postroom.desk import Desk
 from postroom.statement import Statement
 from tests.consumer.conftest import OrderPlaced, _message, billing_on, numbers
 from tests.consumer.mysql import mysql_billing

@@ -2,7 +2,8 @@
 
 import json
 
-from postroom import Desk, Message, Query, State, events, ids
+from postroom import Message, Query, State, events, ids
+from postroom.desk import Desk
 
 TYPE = "shop.order-placed"
 

@@ -12,7 +12,6 @@ import pydantic
 import pytest
 
 from postroom import (
-    Desk,
     IgnoreStale,
     Message,
     ParkGaps,
@@ -34,6 +33,7 @@ from postroom.consumer import Result
 from postroom.consumer.receiving.identifier import Identifier
 from postroom.consumer.receiving.identity import identity_error
 from postroom.consumer.receiving.ordering import slot_of
+from postroom.desk import Desk
 from postroom.errors import SettingsError, Undecodable, UnknownType
 from postroom.message import new_id_text
 from postroom.operations import Operations, Selection

@@ -10,7 +10,7 @@ from confluent_kafka.serialization import IntegerDeserializer, StringDeserialize
 from sqlalchemy.ext.asyncio import async_sessionmaker, create_async_engine
 from sqlalchemy.orm import DeclarativeBase, Mapped, mapped_column
 
-from postroom import Codec, Desk, Message, Postroom, Query, Source, events, ids, message
+from postroom import Codec, Message, Postroom, Query, Source, events, ids, message
 from postroom.broker import Sample
 from postroom.codecs import decode, encode
 from postroom.codecs.blocking import in_thread
@@ -18,6 +18,7 @@ from postroom.codecs.encoding import normalized
 from postroom.codecs.keys import key_text
 from postroom.connections import run, sqlite3_transactions
 from postroom.consumer.receiving.identifier import Identifier
+from postroom.desk import Desk
 from postroom.errors import CodecUnavailable, InvalidMessage, Undecodable
 from postroom.integrations.sqlalchemy import SessionOutbox
 from postroom.store import Kept

@@ -6,7 +6,7 @@ from math import inf
 
 import pytest
 
-from postroom import Codec, Desk, Message, Source, events, ids, message
+from postroom import Codec, Message, Source, events, ids, message
 from postroom.broker import Sample
 from postroom.brokers.kafka import mapping as kafka
 from postroom.brokers.nats import mapping as nats
@@ -15,6 +15,7 @@ from postroom.codecs import ENVELOPE, decode, received
 from postroom.connections import run, sqlite3_transactions
 from postroom.consumer.receiving.identifier import Identifier
 from postroom.consumer.receiving.identity import UNIDENTIFIED, identity_error
+from postroom.desk import Desk
 from postroom.errors import Undecodable, UnknownType
 from postroom.message import new_id_text
 from postroom.outcome import Dead

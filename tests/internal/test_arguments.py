@@ -9,7 +9,6 @@ import pytest
 from postroom import (
     Backoff,
     Consumer,
-    Desk,
     IgnoreStale,
     Inbox,
     Limits,
@@ -87,7 +86,6 @@ def test_a_consumer_says_what_it_cannot_take(options: dict[str, Any], said: str)
         (Settings, {"relay": 15}),
         (Postroom, {"store": "sqlite:///shop.db"}),
         (Outbox, {"store": store, "routes": [Route()]}),
-        (Desk, {"store": store, "actor": None}),
         (Relay, {"store": store, "broker": None}),
         (lambda **options: message("shop.order-placed", **options), {"aliases": "order"}),
         (lambda **options: billing().on("shop.order-placed", **options)(print), {"into": "Order"}),

@@ -14,7 +14,6 @@ from opentelemetry.trace import SpanKind, StatusCode
 from sqlalchemy.orm import sessionmaker
 
 from postroom import (
-    Desk,
     Inbox,
     Limits,
     Message,
@@ -29,6 +28,7 @@ from postroom import (
 from postroom.chain import caused_by
 from postroom.connections import aiosqlite_transactions, sqlite3_transactions
 from postroom.connections.sqlalchemy import begin_immediately
+from postroom.desk import Desk
 from postroom.integrations.sqlalchemy import SessionOutbox
 from postroom.observe.logs import fields_of
 from postroom.stores.memory import MemoryStore

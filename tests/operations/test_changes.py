@@ -57,7 +57,7 @@ async def test_a_retry_skips_messages_that_fail_again_between_batches(system, mo
 
     result = await system.operations.retry_waiting(Selection()).apply(actor=ACTOR)
 
-    rows = await system.postroom.desk.find(Query())
+    rows = await system.postroom.store.find(Query(), limit=100)
     assert (result.count, [row.error for row in rows]) == (5, ["second"] * 5)
 
 

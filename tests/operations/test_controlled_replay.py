@@ -145,7 +145,7 @@ async def test_a_parked_head_is_replayed_ahead_of_its_held_messages(system):
     end = await replay(system.operations, canary=1, clock=clock)
     await clock.relay.step()
 
-    rows = await system.postroom.desk.find(Query())
+    rows = await system.postroom.store.find(Query(), limit=100)
     assert counts(end) == (None, 1, 0, 0, 0)
     assert (rows[0].message.id, [one.state for one in rows]) == (head, [State.SENT] * 2)
 

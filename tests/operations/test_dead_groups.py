@@ -26,7 +26,7 @@ async def test_groups_cover_the_outbox_the_inboxes_and_the_brokers(system, monke
 
     found = await system.operations.dead_groups()
 
-    largest, rows = found.groups[0], await system.postroom.desk.find(Query(ids=ids))
+    largest, rows = found.groups[0], await system.postroom.store.find(Query(ids=ids), limit=100)
     assert [(one.consumer, one.route, one.count) for one in found.groups] == [
         ("billing", None, 4),
         ("billing", None, 3),

@@ -146,7 +146,9 @@ async def test_discard_waiting_takes_scheduled_messages_unless_they_were_moved(s
     applied = await system.operations.apply(preview.token, actor=ACTOR)
 
     assert (set(ids(preview)), applied.changed) == ({moved, kept}, 1)
-    assert [one.message.id for one in await system.postroom.desk.find(Query())] == [moved]
+    assert [one.message.id for one in await system.postroom.store.find(Query(), limit=100)] == [
+        moved
+    ]
     with pytest.raises(InvalidOperation, match="all waiting messages"):
         await system.operations.preview("discard_waiting")
 
@@ -235,7 +237,7 @@ async def test_a_replay_keeps_the_order_of_a_key_and_warns_of_what_it_overtakes(
     preview = await system.operations.preview("replay", causes=[(await causes(system))["new"]])
     await system.operations.apply(preview.token, actor=ACTOR)
 
-    ready = await system.postroom.desk.find(Query(states=[State.READY]))
+    ready = await system.postroom.store.find(Query(states=[State.READY]), limit=100)
     assert ids(preview) == [one.message.id for one in ready] == [second, third]
     assert codes(preview) == ["out_of_order", "overtakes_dead"]
 

@@ -12,6 +12,7 @@ from postroom import Message, Postroom, Query, RetryPolicy, Settings, State
 from postroom.abilities.reserved_rows import digest_of
 from postroom.abilities.workers import HandOver, fingerprint
 from postroom.consumer.attempts import running, stats
+from postroom.desk import Desk
 from postroom.errors import InvalidOperation, MessageNotFound
 from postroom.operations import Operations, Selection, handlers
 from postroom.operations.changes import cancel
@@ -288,7 +289,7 @@ async def test_no_change_touches_a_running_message(app, is_handed_over):
         with pytest.raises(InvalidOperation, match="m0 is running, which only `postroom cancel`"):
             await change(Selection(ids=["m0"])).preview()
     with pytest.raises(InvalidOperation, match="postroom cancel"):
-        await app.desk.discard(Query(states=[State.READY, State.WAITING], route=ROUTE))
+        await Desk(app.store).discard(Query(states=[State.READY, State.WAITING], route=ROUTE))
     preview = await operations.preview("discard_waiting", everything)
     retried = await operations.retry_waiting(everything).apply(actor="ann")
     discarded = await operations.discard_waiting(everything).apply(actor="ann")
@@ -372,7 +373,7 @@ async def test_a_late_heartbeat_without_the_attempt_is_no_result(app):
 
 async def test_cancel_changes_nothing_unless_the_message_runs_or_waits(app):
     await start(app, "k", "k", "other", "dead")
-    await app.desk.discard(Query(ids=["m3"], states=[State.READY], route=ROUTE))
+    await Desk(app.store).discard(Query(ids=["m3"], states=[State.READY], route=ROUTE))
     operations = Operations(app)
     before = await operations.audit()
 

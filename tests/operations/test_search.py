@@ -7,6 +7,7 @@ import pytest
 from postroom import Consumer, Message, Postroom, Query, Settings, State
 from postroom.abilities.reserved_rows import AWAITS_VERSION
 from postroom.connections import sqlite3_transactions
+from postroom.desk import Desk
 from postroom.errors import InvalidOperation, MessageNotFound
 from postroom.events import Committed
 from postroom.operations import Operations, Search, Selection
@@ -171,7 +172,7 @@ async def test_a_store_without_inbox_lookups_does_not_report_a_consumer_as_late(
 async def test_a_discarded_message_is_not_reported_as_handled(system):
     named, filtered = (system.stored(Dead("broken", blocks=False)) for _ in range(2))
     await system.operations.discard_dead(Selection(), limit=1).apply(actor=ACTOR)
-    await system.postroom.desk.discard(Query(route="inbox:billing"))
+    await Desk(system.postroom.store).discard(Query(route="inbox:billing"))
 
     first, second = [await system.operations.timeline(one) for one in (named, filtered)]
 

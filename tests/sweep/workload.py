@@ -210,7 +210,8 @@ class Workload:
     async def _operate(self):
         """Send an order twice, repair and replay the poison message, and prune in between."""
         process.set("operator")
-        desk = Desk(self.database.store())
+        store = self.database.store()
+        desk = Desk(store)
 
         async def prune():
             await desk.prune_old(sent=timedelta(hours=1), inbox=timedelta(hours=1))
@@ -218,7 +219,7 @@ class Workload:
 
         async def replay_poison():
             dead = Query(ids=[POISON], route=inbox_route(NAME), states=[State.DEAD])
-            if await desk.find(dead):
+            if await store.find(dead, limit=1):
                 self._repaired = True
                 await desk.replay(dead)
             elif await self._broker.dead_letters():

@@ -11,6 +11,7 @@ from postroom.abilities.reserved_rows import all_workers
 from postroom.consumer.attempts.calls import Calls
 from postroom.consumer.attempts.stopping import HandlerStopper
 from postroom.consumer.failures import CancelledByRequest
+from postroom.desk import Desk
 from postroom.operations import Operations, Selection
 from tests.support.hung_handlers import running
 from tests.support.operating import operating
@@ -64,7 +65,7 @@ async def test_a_call_that_a_worker_has_read_runs_only_after_a_replay(jobs):
         assert (result.outcome, result.attempt) == ("cancelled", None)
         assert set(jobs.names()) == ids.keys() - {name}
         assert [row.error for row in await rows(app, State.DEAD)] == ["cancelled by ann"]
-        await app.desk.replay(Query())
+        await Desk(app.store).replay(Query())
         await until(lambda: name in jobs.names())
 
 

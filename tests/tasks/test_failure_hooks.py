@@ -6,6 +6,7 @@ from datetime import timedelta
 import pytest
 
 from postroom import Inbox, Postroom, Query, Settings, State
+from postroom.desk import Desk
 from postroom.errors import DuplicateRisk, InvalidOperation
 from postroom.operations import Operations, ReplayControl, Selection
 from postroom.operations.changes.change import reporting_risks
@@ -143,7 +144,7 @@ async def test_a_dead_hook_is_guarded_after_its_call_was_replayed_without_guards
     call = shop.order()
     await run_all(app)
     async with app:
-        await app.desk.replay(Query(ids=[call.id]))
+        await Desk(app.store).replay(Query(ids=[call.id]))
 
     with pytest.raises(DuplicateRisk, match="the call was replayed"):
         await replay(app)
@@ -232,9 +233,11 @@ async def test_an_erasure_reaches_the_hook_and_its_failures(app_on_each, link):
     shop.order("bob@example.com")
     await run_all(shop.app)
     async with shop.app:
-        (hook,) = [row for row in await shop.app.desk.find(Query()) if is_hook_of(row, call)]
+        (hook,) = [
+            row for row in await shop.app.store.find(Query(), limit=100) if is_hook_of(row, call)
+        ]
         if link == "key":
-            await shop.app.desk.discard(Query(ids=[call.id]))
+            await Desk(shop.app.store).discard(Query(ids=[call.id]))
     if link == "call":
         shop.as_in_release_0_4()
         shop.execute("update postroom_outbox set headers = replace(headers, 'task-key', 'other')")
@@ -243,7 +246,7 @@ async def test_an_erasure_reaches_the_hook_and_its_failures(app_on_each, link):
 
     assert result.complete
     async with shop.app:
-        rows = await shop.app.desk.find(Query())
+        rows = await shop.app.store.find(Query(), limit=100)
         assert not await shop.app.store.failures(hook.message.id)
     assert [b"bob" in row.message.payload for row in rows] == [True, True]
 

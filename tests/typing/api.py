@@ -36,7 +36,6 @@ from postroom import (
     BatchContext,
     Consumer,
     Context,
-    Desk,
     Entry,
     Inbox,
     Limits,
@@ -44,14 +43,12 @@ from postroom import (
     Outbox,
     OutboxPort,
     Postroom,
-    Query,
     Relay,
     RelayOptions,
     RetryPolicy,
     Route,
     Routes,
     Settings,
-    State,
     SyncOutbox,
     SyncOutboxPort,
     ids,
@@ -429,7 +426,6 @@ async def run(consumer: Consumer, broker: EmbeddedBroker, store: Store) -> None:
     await consumer.run(broker, stop)
     async with Postroom(Settings(store="sqlite:///shop.db")) as postroom:
         assert_type(postroom, Postroom)
-        assert_type(postroom.desk, Desk)
         async with postroom.running_relay() as running:
             running.wake()
         async with postroom.health.served("127.0.0.1:8080") as url:
@@ -465,13 +461,6 @@ async def application(
     await app.put(plain, event)  # type: ignore[misc]
     app.put(event, event)  # type: ignore[call-overload]
     app.consumer("billing", concurency=2)  # type: ignore[call-arg]
-
-
-async def look(desk: Desk) -> int:
-    """A person at the desk."""
-    dead = Query(states=[State.DEAD], created_before=datetime.now(UTC))
-    assert_type(await desk.find(dead), Sequence[Entry])
-    return await desk.replay(dead, dry_run=True)
 
 
 async def operate(postroom: Postroom, consumer: Consumer) -> None:

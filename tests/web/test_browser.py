@@ -6,6 +6,7 @@ import pytest
 from playwright.async_api import expect
 
 from postroom import Query, State
+from postroom.desk import Desk
 from postroom.web.demo import running_shop
 from tests.support.browser import browsing
 from tests.web.visitor import LISTS
@@ -60,7 +61,7 @@ async def test_keyboard_theme_live_updates_and_phone_width(tmp_path):
 
         tile = page.locator(".tiles a").first
         await expect(tile).to_have_text("Dead letters16")
-        await shop.postroom.desk.discard(Query(states=[State.DEAD]), limit=1)
+        await Desk(shop.postroom.store).discard(Query(states=[State.DEAD]), limit=1)
         await expect(tile).to_have_text("Dead letters15")
         await expect(page.locator("nav [data-page=dead]")).to_have_text("15")
 

@@ -10,6 +10,7 @@ import pytest
 
 from postroom import Message, Postroom, Settings
 from postroom.codecs import encode
+from postroom.desk import Desk
 from postroom.errors import BrokerUnavailable, StoreUnavailable
 from postroom.operations import Selection
 from postroom.operations.payloads import Payload
@@ -345,7 +346,7 @@ async def test_a_message_starts_with_its_key(system, visitor):
 
 async def test_the_audit_log_explains_a_reprocessing_and_shortens_its_ids(system, visitor):
     detail = json.dumps({"ids": [f"id-{number}" for number in range(1000)]})
-    await system.postroom.desk.record("reprocess", detail=detail, count=1000)
+    await Desk(system.postroom.store).record("reprocess", detail=detail, count=1000)
 
     page = await visitor.get("audit")
 

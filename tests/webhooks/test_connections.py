@@ -306,7 +306,7 @@ async def test_only_2xx_is_a_success_and_no_failure_stops_another_endpoint(app, 
     webhooks = sender(app, lookup=endpoints.__getitem__, resolver=resolver, timeout=1)
 
     async def only_the_failing_are_left():
-        rows = {(row.message.key, row.state) for row in await app.desk.find(Query())}
+        rows = {(row.message.key, row.state) for row in await app.store.find(Query(), limit=100)}
         return rows == {(name, State.DEAD) for name in failing}
 
     async with running(app):

@@ -70,12 +70,12 @@ async def test_duplicates_are_answered_and_handled_once(make_app, scheme, driver
         assert await post() == 503  # no tables yet
         await app.store.migrate()
         assert await asyncio.gather(post(), post()) == [200, 200]
-        (row,) = await app.desk.find(Query())
+        (row,) = await app.store.find(Query(), limit=100)
         assert (row.message.id, row.message.payload) == ("evt_1", BODY.encode())
         async with app.running_consumer(receiver.consumer):
             await until(lambda: handled)
         assert await post() == 200
-        assert not await app.desk.find(Query())
+        assert not await app.store.find(Query(), limit=100)
 
     assert handled == [json.loads(BODY)]
 
@@ -99,7 +99,7 @@ async def test_a_refused_request_stores_nothing(make_app, scheme):
         for status, body, headers in (*requests, (413, endless(), sign())):
             assert (await client.post("/hook", content=body, headers=headers)).status_code == status
         assert (await client.get("/hook")).status_code == 405
-        assert not await app.desk.find(Query())
+        assert not await app.store.find(Query(), limit=100)
 
 
 async def test_a_type_without_a_handler_is_a_dead_letter(make_app):
@@ -110,7 +110,7 @@ async def test_a_type_without_a_handler_is_a_dead_letter(make_app):
         await app.store.migrate()
         receiver.receive(stripe(), BODY.encode())
         async with app.running_consumer(receiver.consumer):
-            (row,) = await until(lambda: app.desk.find(Query(states=[State.DEAD])))
+            (row,) = await until(lambda: app.store.find(Query(states=[State.DEAD]), limit=100))
 
     assert "no handler takes paid" in row.error
 

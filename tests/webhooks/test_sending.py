@@ -11,6 +11,7 @@ import pytest
 from standardwebhooks import Webhook
 
 from postroom import Query, RetryAfter, RetryPolicy, Settings, State
+from postroom.desk import Desk
 from postroom.errors import HandlerTimeout, InvalidMessage, SettingsError
 from postroom.operations import Operations
 from postroom.outcome import Dead
@@ -84,10 +85,10 @@ async def test_hung_and_gone_endpoints_delay_no_other(make_app):
     async with running(app):
         for number in range(5):
             send(app, webhooks, number, to=["hung", "gone", "well"])
-        await until(lambda: hosts.count("well") == 5 and app.desk.find(dead))
+        await until(lambda: hosts.count("well") == 5 and app.store.find(dead, limit=100))
         assert (hosts.count("hung"), hosts.count("gone")) == (1, 1)
         repaired.set()
-        await app.desk.replay(dead)
+        await Desk(app.store).replay(dead)
         await until(lambda: (hosts.count("hung"), hosts.count("gone")) == (5, 6))
 
 
@@ -130,7 +131,7 @@ async def test_a_webhook_is_dead_when_its_period_ends(make_app):
     webhooks = sender(app, lambda _: response, retry=retry)
     async with running(app):
         send(app, webhooks)
-        (row,) = await until(lambda: app.desk.find(Query(states=[State.DEAD])))
+        (row,) = await until(lambda: app.store.find(Query(states=[State.DEAD]), limit=100))
 
     assert row.error.startswith("HTTP 429")
 

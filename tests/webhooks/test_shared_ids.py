@@ -64,7 +64,7 @@ async def test_each_body_is_handled_once(make_app):
 
 
 async def is_empty(app):
-    return not await app.desk.find(Query())
+    return not await app.store.find(Query(), limit=100)
 
 
 @pytest.mark.soak

@@ -48,8 +48,7 @@ from postroom.tasks import DEFAULT_CONSUMER, DeclaresTasks
 if TYPE_CHECKING:
     from postroom.app.resources import Resources
     from postroom.app.runner import Runner
-    from postroom.desk import Desk  # noqa: F401 - in a string
-    from postroom.observe.health import Health  # noqa: F401 - the same
+    from postroom.observe.health import Health  # noqa: F401 - in a string
 
 applications: WeakSet[Any] = WeakSet()
 """Each `Postroom` and `Outboxes`, so that a command can find the application of a consumer."""
@@ -96,7 +95,6 @@ class Postroom(DeclaresTasks):
     brokers = _Resource[Mapping[str, Broker]]()
     outbox = _Resource[Outbox]()
     sync_outbox = _Resource[SyncOutbox]()
-    desk = _Resource["Desk"]()
 
     def __init__(
         self,
@@ -106,13 +104,12 @@ class Postroom(DeclaresTasks):
         broker: Broker | None = None,
         brokers: Mapping[str, Broker] | None = None,
         observers: Iterable[Observer] | None = None,
-        actor: str = "",
         patient: bool = False,
     ) -> None:
         """Create the drivers that the settings name, unless instances are passed.
 
         Without `observers`, events go to the logger `postroom`, whose warnings and errors Python
-        shows by default. `actor` is the name under which the desk records changes in the audit log.
+        shows by default.
 
         With `patient`, `async with` logs a warning and waits for a database that is not up yet,
         instead of raising StoreUnavailable. Use it for programs that start together with their
@@ -131,7 +128,6 @@ class Postroom(DeclaresTasks):
             broker=broker,
             brokers=brokers,
             observers=observers,
-            actor=actor,
             patient=patient,
         )
         from postroom.app.resources import Resources
@@ -143,7 +139,6 @@ class Postroom(DeclaresTasks):
             broker=broker,
             brokers=brokers or {},
             observers=(LogObserver(),) if observers is None else observers,
-            actor=actor,
             patient=patient,
         )
         self._declare_on(resources)

@@ -6,7 +6,7 @@ from contextlib import AsyncExitStack, contextmanager
 from copy import copy
 from dataclasses import dataclass, field, replace
 from datetime import timedelta
-from functools import cached_property, partial
+from functools import cached_property
 from itertools import count
 from typing import TYPE_CHECKING, Self
 
@@ -58,7 +58,6 @@ class Resources:
         broker: Broker | None,
         brokers: Mapping[str, Broker],
         observers: Iterable[Observer],
-        actor: str = "",
         patient: bool,
     ) -> None:
         self.settings = settings
@@ -99,17 +98,8 @@ class Resources:
         self.sync_outbox = SyncOutbox(self.store, routes=self.routes, limits=settings.limits)
         self.earlier_puts = put_count(self.name)
         """The `put_count` before the application existed."""
-        # Bound now, so that the desk keeps these if a test replaces one before its first use.
-        self._create_desk = partial(
-            _desk, self.store, self.routes, self.brokers, self.name, self.observers, actor
-        )
         self._failures = FailureRecorder(self.store, Observers(self.observers).emit)
         self._state = _OpenState([self.store])
-
-    @cached_property
-    def desk(self) -> "Desk":
-        """Created on first use, because most processes need none."""
-        return self._create_desk()
 
     @cached_property
     def session_outbox(self) -> "SessionOutbox":
@@ -128,8 +118,14 @@ class Resources:
         return self.database
 
     def new_desk(self, actor: str) -> "Desk":
-        """Return a desk that records its changes under this name."""
-        return _desk(self.store, self.routes, self.brokers, self.name, self.observers, actor)
+        """Return a desk that reads the brokers before it prunes, and audits under this name."""
+        from postroom.checks.backlog import DrainCheck  # noqa: PLC0415
+        from postroom.checks.published import Verifier, VerifyingDesk  # noqa: PLC0415
+
+        store, observers = self.store, self.observers
+        verifier = Verifier(store, self.routes, self.brokers, self.name)
+        drain_check = DrainCheck(store, self.routes, self.brokers)
+        return VerifyingDesk(store, verifier, drain_check, actor=actor, observers=observers)
 
     def emit(self, event: Event) -> None:
         """Pass the event to all observers."""
@@ -197,7 +193,6 @@ class Resources:
         resources.outbox = other.outbox
         resources.sync_outbox = other.sync_outbox
         resources.session_outbox = other.session_outbox
-        resources.desk = other.desk
         return resources
 
     # Opening and closing
@@ -281,22 +276,6 @@ def driver_url(driver: Store | Broker) -> str:
     file = file_of(driver)
     path = f"///{file}" if file else ""
     return str(getattr(driver, "url", None) or f"{driver.name}:{path}")
-
-
-def _desk(
-    store: Store,
-    routes: Routes,
-    brokers: Mapping[str, Broker],
-    outbox: str | None,
-    observers: Iterable[Observer],
-    actor: str,
-) -> "Desk":
-    from postroom.checks.backlog import DrainCheck  # noqa: PLC0415
-    from postroom.checks.published import Verifier, VerifyingDesk  # noqa: PLC0415
-
-    verifier = Verifier(store, routes, brokers, outbox)
-    drain_check = DrainCheck(store, routes, brokers)
-    return VerifyingDesk(store, verifier, drain_check, actor=actor, observers=observers)
 
 
 def _only_store(settings: Settings) -> Store:

@@ -4,7 +4,13 @@ import asyncio
 import time
 from collections import Counter
 from collections.abc import AsyncIterator, Callable, Iterator, Mapping, Sequence
-from contextlib import asynccontextmanager, closing, contextmanager, suppress
+from contextlib import (
+    AbstractAsyncContextManager,
+    asynccontextmanager,
+    closing,
+    contextmanager,
+    suppress,
+)
 from dataclasses import replace
 from datetime import timedelta
 from functools import partial
@@ -24,6 +30,7 @@ from postroom.lab.roles.config import ProcessConfig
 from postroom.lab.timeline import Timeline
 from postroom.lab.verification import FinalState
 from postroom.message import State
+from postroom.store import Store
 
 STALL_TIMEOUT = 8 * LEASE
 """Seconds without any progress after which the remaining messages count as stuck."""
@@ -368,10 +375,14 @@ class Harness:
             connection.commit()
         return sent.id
 
+    def store(self) -> AbstractAsyncContextManager[Store]:
+        """Open the store of the shop's outbox."""
+        return connected(self.env.shop.store(timeout=timedelta(seconds=MAX_WAIT)))
+
     @asynccontextmanager
     async def desk(self) -> AsyncIterator[Desk]:
         """Yield a `Desk` for the shop's outbox."""
-        async with connected(self.env.shop.store(timeout=timedelta(seconds=MAX_WAIT))) as store:
+        async with self.store() as store:
             yield Desk(store, actor="lab")
 
     # Checks

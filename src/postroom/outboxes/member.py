@@ -54,7 +54,6 @@ class Member(Postroom):
         store: Store,
         brokers: Mapping[str, Broker],
         observers: Sequence[events.Observer],
-        actor: str,
     ) -> None:
         super().__init__(
             settings,
@@ -62,7 +61,6 @@ class Member(Postroom):
             broker=brokers[DEFAULT_BROKER],
             brokers=brokers,
             observers=observers,
-            actor=actor,
         )
         resources_of(self).owns_brokers = False
         self.location = location_of(store)
@@ -234,7 +232,7 @@ def unnamed_member(
 ) -> Member:
     """Return a member with an empty store, for consumers whose database is none of the outboxes."""
     unnamed = replace(settings, outbox_name=None, outboxes={})
-    return Member(unnamed, open_store(f"{MEMORY}:"), brokers, observers, "")
+    return Member(unnamed, open_store(f"{MEMORY}:"), brokers, observers)
 
 
 def location_of(store: Writer) -> object:

@@ -76,7 +76,6 @@ class Outboxes:
         broker: Broker | None = None,
         brokers: Mapping[str, Broker] | None = None,
         observers: Iterable[Observer] | None = None,
-        actor: str = "",
         patient: bool = False,
     ) -> None:
         """Take the outboxes that the settings name; nothing connects yet.
@@ -92,7 +91,6 @@ class Outboxes:
             broker=broker,
             brokers=brokers,
             observers=observers,
-            actor=actor,
             patient=patient,
         )
         callback = discover or settings.discovery.callback
@@ -129,7 +127,6 @@ class Outboxes:
         self._warn_of_broker = DEFAULT_BROKER not in given
         self._started: dict[str, Consumer] = {}
         """The consumers that were run, which need not have been added."""
-        self._actor = actor
         self.patient = patient
         """Whether `async with` survives a failed discovery, and retries it."""
         self._pools = WeakValueDictionary[object, Any]()
@@ -269,7 +266,7 @@ class Outboxes:
                 )
         if isinstance(store, Sharing):
             store.share(self._pools)
-        member = Member(settings, store, self.brokers, self._observers, self._actor)
+        member = Member(settings, store, self.brokers, self._observers)
         member.share_consumer = self.add_consumer
         return member
 

@@ -15,10 +15,11 @@ from typing import Any
 
 import pytest
 
-from postroom import Desk, Message, Query, State
+from postroom import Message, Query, State
 from postroom.brokers.rabbitmq import RabbitmqBroker
 from postroom.brokers.sqlite import EmbeddedBroker
 from postroom.consumer import Mode
+from postroom.desk import Desk
 from tests.support import rabbitmq
 from tests.support.servers import Server, needed, rabbitmq_servers
 from tests.system.field.conftest import SERVERS, Shop

@@ -59,7 +59,7 @@ async def test_after_the_last_failure_the_policy_decides(
     assert stage.arrived() == (["C", "B"] if follows else ["C"])
     assert (await stage.row(a)).state is State.DEAD
     assert (await stage.row(a)).blocks is not follows
-    stats = await Desk(stage.store).stats()
+    stats = await stage.store.stats()
     assert stats.blocked_keys == (0 if follows else 1), "an operator sees that a key waits"
 
 
@@ -78,5 +78,5 @@ async def test_a_person_changes_their_mind(stage: Stage) -> None:
 
     assert previewed == released == 1
     assert stage.arrived() == ["B"]
-    (record,) = await desk.audit()
+    (record,) = await stage.store.audit(limit=100)
     assert (record.actor, record.action, record.count) == ("night shift", "release", 1)

@@ -5,8 +5,8 @@ attempt is checked against a recent copy. Heartbeats confirm the copy and name t
 messages that had already started, so an operator is told "cancelled" only once none can commit.
 
 A busy worker reads all of its consumer's cancellations every second. A cancellation is deleted when
-its dead letter is discarded from the inbox, or replayed through `Operations`, `Desk` or
-`Store.replay` by a role with the grants on `postroom_cancel`.
+its dead letter is discarded from the inbox, or replayed through `Operations` or `Store.replay` by a
+role with the grants on `postroom_cancel`.
 """
 
 import asyncio

@@ -62,8 +62,8 @@ async def _killed_twice(harness: Harness, first: str, second: str) -> None:
 async def twice_in_parallel(harness: Harness) -> None:
     """Every message is delivered four times, to two processes at once."""
     ids = [harness.place_order(number) for number in range(40)]
-    async with harness.desk() as desk:
-        entries = await desk.find(Query(states=[State.READY]), limit=100)
+    async with harness.store() as store:
+        entries = await store.find(Query(states=[State.READY]), limit=100)
     results: list[object] = []
     async with connected(harness.env.broker.client()) as broker:
         for copy in range(3):
@@ -177,8 +177,8 @@ async def slow_consumer(harness: Harness) -> None:
         harness.place_order(number)
     ages = []
     for _ in range(2):
-        async with harness.desk() as desk:
-            stats = await desk.stats()
+        async with harness.store() as store:
+            stats = await store.stats()
         ages.append(datetime.now(UTC) - stats.oldest_unsent_at["default"])
         await asyncio.sleep(0.1)
     harness.check("the backlog's age is visible without a relay", ages[1] > ages[0])

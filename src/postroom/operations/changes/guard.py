@@ -128,7 +128,7 @@ async def resend_risk(sources: Sources, queries: Sequence[Query]) -> str | None:
     cutoff = window.start
     for query in queries:
         old = replace(query, settled_before=min(cutoff, query.settled_before or cutoff))
-        if await postroom.desk.replay(old, limit=1, dry_run=True):
+        if await postroom.store.replay(old, limit=1, actor="", dry_run=True):
             return (
                 f"some messages are older than {window.limit}: "
                 "consumers may have pruned their ids, and would repeat the effects"

@@ -21,7 +21,7 @@ from postroom.app import Postroom
 from postroom.checks.backlog import DrainCheck
 from postroom.checks.published import VerifyingDesk
 from postroom.consumer import Consumer
-from postroom.desk import Desk, longer_retentions
+from postroom.desk import longer_retentions
 from postroom.errors import InvalidOperation
 from postroom.operations.archive.writing import archive_sent
 from postroom.operations.changes.execute import checked_actor
@@ -114,7 +114,7 @@ class Prune:
             )
         if by_retention:
             sent, inbox = await desk.prune_old(sent=age, inbox=kept.inbox, dry_run=dry_run)
-            await _note_idle_consumers(sources, desk, kept.inbox, began)
+            await _note_idle_consumers(sources, store, kept.inbox, began)
             if not dry_run:
                 await _note_kept_versions(sources, database, kept.inbox)
         else:
@@ -181,10 +181,10 @@ async def _note_kept_versions(sources: Sources, database: Database, retention: t
 
 
 async def _note_idle_consumers(
-    sources: Sources, desk: Desk, retention: timedelta, now: datetime
+    sources: Sources, store: Store, retention: timedelta, now: datetime
 ) -> None:
     """Name the idle consumers whose old ids are kept."""
-    for inbox in await desk.inboxes(window=retention):
+    for inbox in await store.inboxes(window=retention):
         if inbox.last_at < now - retention:
             text = f"{inbox.consumer} has handled nothing for {span(now - inbox.last_at)}"
             sources.note("consumer_idle", f"{text}, so its ids are kept")

@@ -367,8 +367,8 @@ class PostgresqlStore(ServerStore):
         is_unreported = self.verify_external is None and not self._is_limited
         if (self.verify_external or is_unreported) and await self.has_external(before=before):
             _log.warning(
-                "old messages of external routes are kept until `postroom prune` or an "
-                "application's desk has seen them in Kafka"
+                "old messages of external routes are kept until `postroom prune` or "
+                "`Operations.prune` has seen them in Kafka"
             )
 
     # Methods for the relay

@@ -15,9 +15,9 @@ consumer with few keys looks idle. Its versions are pruned by calendar time if a
 - It has no unhandled stored message.
 
 Otherwise a stale message may be waiting, and the 100 steps are taken over the times of its
-versions. That is also the rule for a bare `Desk`, and with a broker that is down or may not list
-all its groups (RabbitMQ, Service Bus and SQS). A prune cannot see the outboxes of other services,
-so the retention must exceed their longest outage.
+versions. That is also the rule with a broker that is down or may not list all its groups
+(RabbitMQ, Service Bus and SQS). A prune cannot see the outboxes of other services, so the
+retention must exceed their longest outage.
 """
 
 from collections import Counter

@@ -1,4 +1,4 @@
-"""Test the desk methods: finding rows, and changing only matching rows that are not in flight."""
+"""Test the admin methods: finding rows, and changing only matching rows that are not in flight."""
 
 from datetime import timedelta
 from typing import Protocol
