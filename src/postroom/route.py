@@ -105,19 +105,6 @@ class Route:
             payload_field=self.payload_field,
         )
 
-    def introduce_to(self, broker: object) -> None:
-        """Tell its broker where it publishes. Raises SettingsError if that does not fit."""
-        destination = self.destination
-        if not destination:
-            return
-        try:
-            if isinstance(broker, DestinationWriter):
-                broker.add_destination(destination)
-            elif (driver := getattr(broker, "name", "this broker")) not in _LOCAL_BROKERS:
-                destination.require_only(driver)
-        except SettingsError as error:
-            raise SettingsError(f"route {self.name!r}: {error}") from None
-
     @property
     def uses_broker(self) -> bool:
         """Whether its messages are published to a broker."""
@@ -128,10 +115,6 @@ class Route:
         """The route names of a message's rows: its own for the broker, and one per consumer."""
         inboxes = tuple(inbox_route(each) for each in self.consumers)
         return (self.name, *inboxes) if self.uses_broker else inboxes
-
-    def reaches_twice(self, consumer: str) -> bool:
-        """Return whether the broker may deliver copies of what `put` writes to this inbox."""
-        return self.publish and consumer in self.consumers
 
     def __post_init__(self) -> None:
         """Check the field types, the CloudEvents source and the options of an external route."""
@@ -207,13 +190,6 @@ class Routes:
         self.brokers: Mapping[str, object] = {}
         """The brokers by name, if known, so that `put` can refuse what one cannot carry."""
 
-    def introduce_to(self, brokers: Mapping[str, object]) -> None:
-        """Set `brokers`, and tell each where its routes publish. Raises SettingsError."""
-        self.brokers = brokers
-        for route in self:
-            if route.broker in brokers:
-                route.introduce_to(brokers[route.broker])
-
     @property
     def external(self) -> tuple[Route, ...]:
         """The routes that a connector publishes."""
@@ -241,3 +217,30 @@ class Routes:
     def named(self, name: str) -> Route | None:
         """Return the route of that name."""
         return self._routes.get(name)
+
+
+def introduce_route(route: Route, broker: object) -> None:
+    """Tell the broker where the route publishes. Raises SettingsError if that does not fit."""
+    destination = route.destination
+    if not destination:
+        return
+    try:
+        if isinstance(broker, DestinationWriter):
+            broker.add_destination(destination)
+        elif (driver := getattr(broker, "name", "this broker")) not in _LOCAL_BROKERS:
+            destination.require_only(driver)
+    except SettingsError as error:
+        raise SettingsError(f"route {route.name!r}: {error}") from None
+
+
+def introduce_routes(routes: Routes, brokers: Mapping[str, object]) -> None:
+    """Set `routes.brokers`, and tell each where its routes publish. Raises SettingsError."""
+    routes.brokers = brokers
+    for route in routes:
+        if route.broker in brokers:
+            introduce_route(route, brokers[route.broker])
+
+
+def reaches_twice(route: Route, consumer: str) -> bool:
+    """Return whether the broker may deliver copies of what `put` writes to this inbox."""
+    return route.publish and consumer in route.consumers

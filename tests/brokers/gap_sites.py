@@ -25,6 +25,7 @@ from postroom import Consumer, Message, Postroom, Source, events, ids
 from postroom.brokers.kafka import KafkaBroker
 from postroom.brokers.nats import NatsBroker
 from postroom.brokers.redis import RedisBroker
+from postroom.consumer.derived import introduce_consumer
 from postroom.observe import metrics
 from postroom.operations import Operations
 from postroom.operations.status.gauges import gauges_of
@@ -119,7 +120,7 @@ class Site:
 
     async def create(self):
         async with self.app("admin") as app:
-            self.consumer().introduce_to(app.broker)
+            introduce_consumer(self.consumer(), app.broker)
             await app.broker.apply_topology({"billing": self.consumer().topics})
 
     async def accept(self, pattern=None):
@@ -386,7 +387,7 @@ class Nats(Site):
     async def leave(self, count):
         """Receive so many messages, and return them as a worker does that stops."""
         async with self.app("worker") as app:
-            self.consumer().introduce_to(app.broker)
+            introduce_consumer(self.consumer(), app.broker)
             app.broker.report_gaps("billing", asyncio.Queue().put)
             async with app.broker.subscribe([self.topic], group="billing", prefetch=count) as box:
                 for _ in range(count):

@@ -16,6 +16,7 @@ from azure.servicebus import ServiceBusMessage
 
 from postroom import Codec, Consumer, RetryAfter, Source, events, message
 from postroom.connections import sqlite3_transactions
+from postroom.consumer.derived import introduce_consumer
 from postroom.consumer.receiving.held import HeldDeliveries
 from postroom.drivers import open_broker
 from postroom.lab.servers import rabbitmq
@@ -268,7 +269,7 @@ class Worker:
         broker = await self.queue.open()
         stop = asyncio.Event()
         try:
-            consumer.introduce_to(broker)
+            introduce_consumer(consumer, broker)
             if hasattr(broker, "apply_topology"):
                 await broker.apply_topology({consumer.group: consumer.topics})
             async with asyncio.TaskGroup() as group:

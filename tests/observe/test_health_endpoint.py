@@ -9,6 +9,7 @@ from prometheus_client import CollectorRegistry
 
 from postroom import Message, Postroom, Settings
 from postroom._internal.clock import to_micros
+from postroom.app.wiring import resources_of
 from postroom.errors import BrokerUnavailable, InvalidOperation, SettingsError, StoreUnavailable
 from postroom.operations import Monitor
 from postroom.settings import HealthOptions
@@ -218,7 +219,7 @@ async def test_without_the_extra_only_the_metrics_are_missing(system, monkeypatc
 
 async def test_a_busy_consumer_database_is_not_down(system, tmp_path, monkeypatch):
     billing = consumer_in(tmp_path / "billing.db")
-    await system.postroom.open_store(billing.store)
+    await resources_of(system.postroom).open_store(billing.store)
     await billing.store.migrate()
 
     async with monitored(system.postroom, billing) as endpoint:

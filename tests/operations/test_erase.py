@@ -14,6 +14,7 @@ import pytest
 
 from postroom import Consumer, Message, Postroom, Settings
 from postroom.abilities.erasing import Subject
+from postroom.app.wiring import resources_of
 from postroom.brokers.sqlite import broker as sqlite_broker
 from postroom.brokers.sqlite import erasing
 from postroom.connections import run, sqlite3_transactions
@@ -168,7 +169,7 @@ async def opened(urls, broker="memory:"):
     events = []
     async with Postroom(Settings(store=urls[0], broker=broker), observers=[events.append]) as app:
         site = Site(app, urls, events)
-        await app.open_store(site.inbox.store)
+        await resources_of(app).open_store(site.inbox.store)
         for store in (app.store, site.inbox.store):
             await store.migrate()
         yield site

@@ -5,6 +5,7 @@ from dataclasses import asdict
 import pytest
 
 from postroom import Consumer, Message, Postroom, Settings
+from postroom.app.wiring import resources_of
 from postroom.connections import run, sqlite3_transactions
 from postroom.operations import Operations, Selection
 from postroom.operations.reconcile import compare, in_flight
@@ -101,7 +102,7 @@ async def shop(tmp_path, monkeypatch):
         monkeypatch.setattr(in_flight, name, 0.01)
     async with Postroom(Settings(store=f"sqlite:///{tmp_path}/shop.db", broker="memory:")) as app:
         shop = Shop(app, tmp_path)
-        await app.open_store(shop.inbox)
+        await resources_of(app).open_store(shop.inbox)
         for store in (app.store, shop.inbox):
             await store.migrate()
         await shop.subscribe()

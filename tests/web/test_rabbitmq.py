@@ -5,6 +5,7 @@ from datetime import timedelta
 import pytest
 
 from postroom import Message
+from postroom.app.wiring import resources_of
 from postroom.brokers.rabbitmq import frames
 from postroom.operations import Operations
 from postroom.operations.status.totals import ages
@@ -32,7 +33,7 @@ async def test_only_a_post_reads_them(server, tmp_path, monkeypatch):
                 await visitor.get("preview", action="replay")
                 await visitor.get("dead", route="inbox:bílling", status=404)
                 await visitor.get("preview", action="replay", pick="inbox:biling=1", status=404)
-            postroom.know(["bílling", "b" * 300])  # no queue can have these names
+            resources_of(postroom).know(["bílling", "b" * 300])  # no queue can have these names
             assert postroom.broker._groups == {GROUP}
             queue = postroom.broker._names.dead(GROUP)
             assert not (await rabbit.get(sandbox.url, queue)).redelivered

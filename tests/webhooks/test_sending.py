@@ -11,6 +11,7 @@ import pytest
 from standardwebhooks import Webhook
 
 from postroom import Query, RetryAfter, RetryPolicy, Settings, State
+from postroom.consumer.derived import failure_policy
 from postroom.desk import Desk
 from postroom.errors import HandlerTimeout, InvalidMessage, SettingsError
 from postroom.operations import Operations
@@ -115,7 +116,7 @@ async def test_retry_after_does_not_extend_the_three_days(make_app, held_days, a
     for attempt in range(1, 200):
         with pytest.raises((RetryAfter, WebhookFailed), match="HTTP 429") as raised:
             await handler(message, SimpleNamespace(attempt=attempt, run_sync=asyncio.to_thread))
-        outcome = webhooks.consumer.failures.store(raised.value, attempt)
+        outcome = failure_policy(webhooks.consumer).store(raised.value, attempt)
         if isinstance(outcome, Dead):
             break
         clock.advance(outcome.delay)

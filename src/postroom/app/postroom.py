@@ -16,12 +16,11 @@ from types import MethodType, TracebackType
 from typing import TYPE_CHECKING, Any, Generic, Self, TypeVar, Unpack, cast, overload
 from weakref import WeakSet
 
-from postroom import checks
 from postroom import relay as relays
 from postroom._internal.arguments import check_arguments
 from postroom._internal.lazy import delaying_forks
 from postroom._internal.tasks import in_background, unless_stopped
-from postroom.broker import Broker, Introduced
+from postroom.broker import Broker
 from postroom.codecs import PutOptions
 from postroom.connections import (
     AsyncSqlalchemySession,
@@ -41,7 +40,7 @@ from postroom.events import ConsumerPaused, Event, Observer, Stopping, Subscribe
 from postroom.message import Message
 from postroom.outbox import Outbox, QueuedMessages, SyncOutbox
 from postroom.route import DEFAULT_BROKER, Routes
-from postroom.settings import Settings, SettingsArguments, require_broker, url_text, with_arguments
+from postroom.settings import Settings, SettingsArguments, url_text, with_arguments
 from postroom.store import Store
 from postroom.tasks import DEFAULT_CONSUMER, DeclaresTasks
 
@@ -424,7 +423,7 @@ class Postroom(DeclaresTasks):
 
         A random suffix is added to `name`, because two relays with one name would share a lease.
         """
-        return self._runner.new_relay(name, self.consumers, self.implicit_broker())
+        return self._runner.new_relay(name, self.consumers, self._resources.implicit_broker())
 
     async def run_relay(
         self, stop: asyncio.Event | None = None, *, relay: "relays.Relay | None" = None
@@ -449,18 +448,10 @@ class Postroom(DeclaresTasks):
         if self._resources.patient and not await unless_stopped(self.prepare(consumer), stop):
             return  # it was still waiting for its database
         prepared = await self.prepare(consumer)
-        broker = self.broker_of(prepared)
+        broker = self._resources.broker_for(prepared)
         if prepared.broker == DEFAULT_BROKER:
-            self._resources.warn(self.implicit_broker())
+            self._resources.warn(self._resources.implicit_broker())
         await self._runner.run_consumer(prepared, broker, stop, self.consumers)
-
-    def implicit_broker(self) -> "checks.Finding | None":
-        """Return a warning if a database server is paired with the default local broker file."""
-        from postroom.checks.broker import implicit_broker
-
-        if self._resources.broker_is_given:
-            return None
-        return implicit_broker(self.settings, self.store, self.broker)
 
     async def prepare(self, consumer: Consumer) -> Consumer:
         """Return the consumer with the observers, and with the settings' routes and limits.
@@ -468,29 +459,8 @@ class Postroom(DeclaresTasks):
         If the consumer has its own store, that store is opened now and closed with this object.
         """
         if isinstance(consumer.store, Store):
-            await self.open_store(consumer.store)
+            await self._resources.open_store(consumer.store)
         return self._resources.configure(consumer)
-
-    async def open_store(self, store: Store, *, wait: bool = True) -> None:
-        """Open another store, once, and close it with this object.
-
-        Without `wait`, it raises StoreUnavailable even if this object is `patient`.
-        """
-        await self._resources.open_store(store, wait=wait)
-
-    def broker_of(self, consumer: Consumer) -> Broker | None:
-        """Return the broker that this consumer consumes from; None if it needs none."""
-        if consumer.broker is None:
-            return None
-        require_broker(consumer.broker, self.brokers, f"consumer {consumer.name!r} consumes from")
-        return self.brokers[consumer.broker]
-
-    def know(self, groups: Iterable[str]) -> None:
-        """Pass these group names to the brokers that cannot list their groups."""
-        named = list(groups)
-        for broker in self.brokers.values():
-            if isinstance(broker, Introduced):
-                broker.know(named)
 
     async def serve(self, *consumers: Consumer) -> None:
         """Run a relay and these consumers, by default its own, until SIGTERM or Ctrl-C.

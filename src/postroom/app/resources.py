@@ -12,10 +12,11 @@ from typing import TYPE_CHECKING, Self
 
 from postroom._observers import Observers, Subscribers, naming
 from postroom.abilities.external import unsupported
-from postroom.broker import Broker
+from postroom.broker import Broker, Introduced
 from postroom.connections.sqlstates import is_transient
 from postroom.connections.tenants import register_outbox
 from postroom.consumer import Consumer
+from postroom.consumer.derived import introduce_consumer, is_local
 from postroom.drivers import broker_of, file_of, store_of
 from postroom.errors import SettingsError, StoreUnavailable
 from postroom.events import Event, Observer, Warned
@@ -23,8 +24,8 @@ from postroom.observe.failures import FailureRecorder
 from postroom.observe.health import Health
 from postroom.outbox import Outbox, SyncOutbox, put_count
 from postroom.retry import Backoff
-from postroom.route import DEFAULT_BROKER, Routes
-from postroom.settings import Settings
+from postroom.route import DEFAULT_BROKER, Routes, introduce_routes
+from postroom.settings import Settings, require_broker
 from postroom.store import Store, Writer
 
 if TYPE_CHECKING:
@@ -90,7 +91,7 @@ class Resources:
         for name in settings.brokers:
             if name not in self.brokers:
                 self.brokers[name] = broker_of(settings, name)
-        self.routes.introduce_to(self.brokers)
+        introduce_routes(self.routes, self.brokers)
         self.owns_brokers = True
         """False for one of many outboxes, whose `Outboxes` opens and closes the shared brokers."""
 
@@ -116,6 +117,28 @@ class Resources:
                 "Postroom.from_engine or from_url, or give each consumer a `begin`"
             )
         return self.database
+
+    def broker_for(self, consumer: Consumer) -> Broker | None:
+        """Return the broker that this consumer consumes from; None if it needs none."""
+        if consumer.broker is None:
+            return None
+        require_broker(consumer.broker, self.brokers, f"consumer {consumer.name!r} consumes from")
+        return self.brokers[consumer.broker]
+
+    def implicit_broker(self) -> "Finding | None":
+        """Return a warning if a database server is paired with the default local broker file."""
+        from postroom.checks.broker import implicit_broker  # noqa: PLC0415
+
+        if self.broker_is_given:
+            return None
+        return implicit_broker(self.settings, self.store, self.broker)
+
+    def know(self, groups: Iterable[str]) -> None:
+        """Pass these group names to the brokers that cannot list their groups."""
+        named = list(groups)
+        for broker in self.brokers.values():
+            if isinstance(broker, Introduced):
+                broker.know(named)
 
     def new_desk(self, actor: str) -> "Desk":
         """Return a desk that reads the brokers before it prunes, and audits under this name."""
@@ -146,7 +169,7 @@ class Resources:
         consumer = consumer.within(self.routes, self.observers, self.settings.limits)
         if self._needs_no_broker(consumer):
             consumer = replace(consumer, broker=None)
-        consumer.introduce_to(self.brokers.get(consumer.broker or ""))
+        introduce_consumer(consumer, self.brokers.get(consumer.broker or ""))
         return consumer
 
     def _needs_no_broker(self, consumer: Consumer) -> bool:
@@ -156,7 +179,7 @@ class Resources:
         if consumer.mode == "broker" or consumer.broker != DEFAULT_BROKER:
             return False
         file = file_of(self.broker)
-        return file is not None and consumer.is_local and not file.exists()
+        return file is not None and is_local(consumer) and not file.exists()
 
     # Variants
 
@@ -220,8 +243,11 @@ class Resources:
             self._state.closing = closing.pop_all()
         self._state.loop = asyncio.get_running_loop()
 
-    async def open_store(self, store: Store, *, wait: bool) -> None:
-        """Open a consumer's own store, once, until `close`."""
+    async def open_store(self, store: Store, *, wait: bool = True) -> None:
+        """Open a consumer's own store, once, until `close`.
+
+        Without `wait`, it raises StoreUnavailable even if the application is `patient`.
+        """
         if self._has_store(store):
             return  # without the lock, which a store that is down may hold for long
         # Consumers that start together may share a store: each waits until it is open.

@@ -20,6 +20,7 @@ from postroom.broker import (
 from postroom.checks.finding import CONSUMER_PATH, Finding
 from postroom.checks.store import duplicate_risk
 from postroom.consumer import Consumer
+from postroom.consumer.derived import is_local
 from postroom.drivers import file_of
 from postroom.errors import BrokerUnavailable, ListingUnavailable
 from postroom.message import Limits, made_at
@@ -197,7 +198,7 @@ def uses_default_broker(
         if is_in_use and route.uses_broker and route.broker == DEFAULT_BROKER:
             return True
     if any(
-        consumer.broker == DEFAULT_BROKER and not consumer.within(routes).is_local
+        consumer.broker == DEFAULT_BROKER and not is_local(consumer.within(routes))
         for consumer in consumers
     ):
         return True

@@ -30,6 +30,7 @@ from postroom._internal.tasks import task_group, unless_stopped, wait_at_most
 from postroom.cli.exit_codes import CommandFailed, Exit, InvalidUsage
 from postroom.cli.worker_process import Launcher, Process, WorkerProcess
 from postroom.consumer import Consumer
+from postroom.consumer.derived import introduce_consumer
 from postroom.drivers import MEMORY
 from postroom.events import Observer
 from postroom.observe.health import Report
@@ -234,7 +235,7 @@ def require_shareable(host: AnyApp, consumers: Sequence[AnyConsumer], *, unorder
         reason = f"workers cannot share a {MEMORY}: store or broker: each would have its own"
         raise InvalidUsage(reason, fix="use sqlite:///FILE, or leave out --workers")
     for sample in samples:  # a source can decide whether the broker keeps the order
-        sample.introduce_to(host.brokers.get(sample.broker or ""))
+        introduce_consumer(sample, host.brokers.get(sample.broker or ""))
     for sample in samples:
         broker = host.brokers.get(sample.broker or "")
         if option := getattr(broker, "_process_identity", None):

@@ -41,7 +41,7 @@ class Consumer(ConsumerOptions):
 
         It does not apply `grace` itself.
         """
-        options = replace(self, mode="store-first") if self.check_stored_only() else self
+        options = replace(self, mode="store-first") if self._check_stored_only() else self
         # The caller's span and chain, such as those of a web app's startup, are unrelated.
         with tracer().detached(), outside_chain_block():
             await _load_runtime()(options, stop, getattr(broker, "name", "")).run(broker)

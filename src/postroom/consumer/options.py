@@ -4,15 +4,13 @@ from collections.abc import Callable, Mapping, Sequence
 from contextlib import AbstractAsyncContextManager, AbstractContextManager
 from dataclasses import dataclass, field, replace
 from datetime import timedelta
-from typing import TYPE_CHECKING, Any, Literal, Self, TypedDict, TypeVar, Unpack, overload
+from typing import Any, Literal, Self, TypedDict, TypeVar, Unpack, overload
 
-from postroom._derived_ids import DerivedIds
 from postroom._internal.arguments import check_fields
 from postroom._internal.clock import Clock, SystemClock, check_span
 from postroom._internal.combinations import warn_once
 from postroom._internal.durations import Duration, convert_durations
-from postroom._internal.patterns import is_pattern, matches_pattern
-from postroom.broker import Source, SourceReader, TopicsIntroduced
+from postroom.broker import Source
 from postroom.connections.protocols import BEGIN_HINT
 from postroom.consumer.decorators import (
     BatchDecorator,
@@ -32,11 +30,8 @@ from postroom.events import Observer
 from postroom.ids import Ids, Rule, native, own
 from postroom.message import Limits, Message
 from postroom.retry import Backoff, RetryPolicy
-from postroom.route import DEFAULT_BROKER, Routes
+from postroom.route import DEFAULT_BROKER, Routes, reaches_twice
 from postroom.store import HandlerChecks, TokenBuckets, Writer
-
-if TYPE_CHECKING:
-    from postroom.consumer.failures import FailurePolicy
 
 A = TypeVar("A")
 B = TypeVar("B")
@@ -257,12 +252,7 @@ class ConsumerOptions:
         if self.rate_limit is not None and self.batch > 1:
             raise SettingsError("a rate_limit starts messages one by one: leave out `batch`")
 
-    @property
-    def deliveries_pass_stored(self) -> bool:
-        """Whether a delivery ignores the stored messages of its key, such as repaired ones."""
-        return self.mode == "broker" and self.on_failover != "pause"
-
-    def check_stored_only(self) -> bool:
+    def _check_stored_only(self) -> bool:
         """Return whether all messages must be stored first; raise if the mode stores nothing."""
         needed = self.handlers.has_calls or self.rate_limit is not None
         if needed and self.mode == "broker":
@@ -287,7 +277,9 @@ class ConsumerOptions:
 
     def _check_routes(self) -> None:
         """Reject options with which a broker's copy of a local message could be handled too."""
-        route = next((route for route in self.routes or () if route.reaches_twice(self.name)), None)
+        route = next(
+            (route for route in self.routes or () if reaches_twice(route, self.name)), None
+        )
         if route is None or self.broker is None:
             return
         if self.mode == "broker" or self.ids not in (own, native):
@@ -297,45 +289,6 @@ class ConsumerOptions:
                 f"publishes, and with {option} the consumer cannot skip the broker's copies: leave "
                 "that option out, or remove the consumer from the route's `consumers`"
             )
-
-    @property
-    def derives_ids(self) -> bool:
-        """Whether `derive_ids` applies, by its value or by default."""
-        return bool(self.handlers.tasks) if self.derive_ids is None else self.derive_ids
-
-    def follow_up_ids(self, cause: Message, *, own_transaction: bool = False) -> DerivedIds | None:
-        """Return the ids for the puts of one attempt; None without `derive_ids`."""
-        if not self.derives_ids:
-            return None
-        by_content = own_transaction or not self.handlers.uses_inbox(cause)
-        is_default = self.derive_ids is None
-        if by_content and is_default:
-            return None  # a retry's equal put may mean new work, and would be dropped
-        return DerivedIds(
-            self.name, self.tenant, cause, by_content=by_content, is_default=is_default
-        )
-
-    def broker_copy_check(self) -> Callable[[Message], bool]:
-        """Return a function that tells whether `put` also writes a message's type to this inbox."""
-        routes = self.routes
-        if routes is None or not any(route.reaches_twice(self.name) for route in routes):
-            return lambda _: False
-
-        def is_copy(message: Message) -> bool:
-            route = routes.of(message)
-            return route is not None and route.reaches_twice(self.name)
-
-        return is_copy
-
-    @property
-    def stalled_after(self) -> float:
-        """Seconds after which other work stops waiting for a handler."""
-        return self.lease.total_seconds() / 5
-
-    @property
-    def max_payload_bytes(self) -> int:
-        """How large a payload may be after decompression."""
-        return (self.limits or Limits()).max_payload_bytes
 
     @property
     def group(self) -> str:
@@ -374,38 +327,9 @@ class ConsumerOptions:
                 )
 
     @property
-    def is_local(self) -> bool:
-        """Whether the routes write every type that it handles to its inbox, and publish none."""
-        routes = [(self.routes or Routes()).of_type(name) for name, _ in self.handlers.types()]
-        return all(
-            route is not None and self.name in route.consumers and not route.publish
-            for route in routes
-        )
-
-    @property
     def topics(self) -> tuple[str, ...]:
         """The topics that it subscribes to."""
         return subscribed_topics(self.handlers, self.routes or Routes(), self.source)
-
-    def subscribes_to(self, topic: str) -> bool:
-        """Return whether one of its topics is this one, or a pattern that matches it."""
-        topics = self.topics
-        patterns = filter(is_pattern, topics)
-        return topic in topics or any(matches_pattern(pattern, topic) for pattern in patterns)
-
-    def introduce_to(self, broker: object) -> None:
-        """Tell its broker what it reads, before any other call about its group."""
-        if isinstance(broker, SourceReader):
-            broker.set_source(self.group, self.source, broker_retries=self.mode == "broker")
-        if isinstance(broker, TopicsIntroduced):
-            broker.know_topics(self.topics, group=self.group)
-
-    @property
-    def failures(self) -> "FailurePolicy":
-        """Its failure handling policy."""
-        from postroom.consumer.failures import FailurePolicy  # noqa: PLC0415 - only for running
-
-        return FailurePolicy(retry=self.retry, errors=self.errors, on_dead=self.on_dead)
 
     @overload
     def on(
@@ -497,7 +421,7 @@ class ConsumerOptions:
                     inbox=inbox,
                     exact=self.errors.get(Undecodable) == "ignore",
                 )
-            self.check_stored_only()
+            self._check_stored_only()
             return handler
 
         return register

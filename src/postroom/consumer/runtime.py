@@ -11,6 +11,7 @@ from postroom.abilities.workers import RecordsWorkers
 from postroom.broker import Delivery, GapReporter, Subscriber
 from postroom.consumer.attempts.admission import Admission
 from postroom.consumer.attempts.shared import SharedParts
+from postroom.consumer.derived import broker_copy_check
 from postroom.consumer.failures import reason_of, warning
 from postroom.consumer.heartbeat import Heartbeat
 from postroom.consumer.lifespans import within_lifespans
@@ -46,7 +47,7 @@ class Runtime:
         options.handlers.complete = True
         if options.handlers.skips_inbox and options.broker is not None and not stepping:
             # Only its inbox row shows that the broker's copy of a local message was handled.
-            handlers = options.handlers.with_inbox_for(options.broker_copy_check())
+            handlers = options.handlers.with_inbox_for(broker_copy_check(options))
             options = replace(options, handlers=handlers)
         self._options = options
         self._stop = stop

@@ -5,9 +5,11 @@ from dataclasses import replace
 
 from postroom._internal.patterns import matches_pattern
 from postroom.app import Postroom
+from postroom.app.wiring import resources_of
 from postroom.broker import Destination, DestinationWriter, QueueStatus, Source
 from postroom.chain import DESTINATION
 from postroom.consumer import Consumer
+from postroom.consumer.derived import subscribes_to
 from postroom.consumer.matching import Match
 from postroom.message import Message
 from postroom.route import DEFAULT_BROKER, Route, Routes
@@ -69,9 +71,9 @@ def by_consumer(postroom: Postroom, queues: Sequence[QueueStatus]) -> list[Queue
 def introduce(postroom: Postroom, consumers: Iterable[str]) -> None:
     """Tell the brokers that cannot list their groups which ones these consumers may have."""
     names = list(consumers)
-    postroom.know(names)
+    resources_of(postroom).know(names)
     if postroom.name is not None:
-        postroom.know(f"{name}@{postroom.name}" for name in names if "@" not in name)
+        resources_of(postroom).know(f"{name}@{postroom.name}" for name in names if "@" not in name)
 
 
 def published_topic(postroom: Postroom, route: Route | None, topic: str) -> str:
@@ -95,9 +97,9 @@ def receives(postroom: Postroom, consumer: Consumer, route: Route | None, messag
         is_read = reads_destination(consumer, route.destination, message, broker.name)
         if is_read is not None:
             return is_read
-        if consumer.source.other_than() and consumer.subscribes_to(message.type):
+        if consumer.source.other_than() and subscribes_to(consumer, message.type):
             return True
-    return consumer.subscribes_to(message.topic)
+    return subscribes_to(consumer, message.topic)
 
 
 def reads_destination(
@@ -136,7 +138,7 @@ def _reads_queue(consumer: Consumer, queue: str, driver: str) -> bool | None:
         shorter, longer = sorted((queue, source.queue), key=len)
         is_its_url = driver == "sqs" and longer.endswith(f"/{shorter}")
         return queue == source.queue or is_its_url
-    if driver == "servicebus" and consumer.subscribes_to(queue):
+    if driver == "servicebus" and subscribes_to(consumer, queue):
         return True  # there, `queue` can name a topic
     return False if source.exchanges or source.group else None
 

@@ -12,6 +12,7 @@ from postroom.abilities.reconciling import SentRow
 from postroom.checks.finding import Finding
 from postroom.checks.routes import unsent_rows
 from postroom.consumer import Consumer
+from postroom.consumer.derived import is_local
 from postroom.ids import native, own
 from postroom.message import Entry, Message, State, declared_types
 from postroom.operations.groups import has_handler
@@ -32,7 +33,7 @@ def _readers(sources: Sources, route: str, topic: str, kind: str) -> list[Consum
     return [
         consumer
         for consumer in sources.consumers
-        if not consumer.is_local and has_handler(sources.postroom, consumer, route, topic, kind)
+        if not is_local(consumer) and has_handler(sources.postroom, consumer, route, topic, kind)
     ]
 
 

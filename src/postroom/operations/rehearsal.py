@@ -9,9 +9,11 @@ from typing import Literal
 from postroom._internal.patterns import check_globs, matches_glob
 from postroom.abilities.skip_advice import ALL_TYPES, advice_by_type, rule_advice, title_and_type
 from postroom.abilities.workers import RuleStats
+from postroom.app.wiring import resources_of
 from postroom.broker import Keeper, Sample, Sampler, Source
 from postroom.checks.takeovers import takeover_warnings
 from postroom.consumer import Consumer
+from postroom.consumer.derived import is_local
 from postroom.consumer.failures import hide_if_sensitive, reason_of
 from postroom.consumer.matching import MatchRule
 from postroom.consumer.receiving.identifier import Identifier
@@ -145,7 +147,7 @@ class Rehearser:
                 "nothing was decoded; check the ignored types, and that this is the producer's "
                 "application, whose outbox has the sent messages"
             )
-            if not self._has_ignored and all(consumer.is_local for consumer in self._receivers):
+            if not self._has_ignored and all(is_local(consumer) for consumer in self._receivers):
                 text = "nothing was decoded: no call is unfinished, and finished ones are not kept"
             elif not self._has_ignored and any(map(_has_source, self._receivers)):
                 text = "nothing was decoded: no message was sampled from the consumers' sources"
@@ -233,7 +235,7 @@ class Rehearser:
     def _has_only_outbox_sample(self, consumer: Consumer) -> bool:
         if consumer.broker is None or not self._identifiers[consumer].has_rules:
             return False
-        return not isinstance(self._sources.postroom.broker_of(consumer), Sampler)
+        return not isinstance(resources_of(self._sources.postroom).broker_for(consumer), Sampler)
 
     async def _read_rows(self, database: Database, sample: int) -> None:
         store, before = database.abilities.searchable, None
@@ -255,7 +257,7 @@ class Rehearser:
     async def _read_dead_letters(self, name: str) -> None:
         sources = self._sources
         consumers = [consumer for consumer in sources.consumers if consumer.broker == name]
-        broker = sources.postroom.broker_of(consumers[0])
+        broker = resources_of(sources.postroom).broker_for(consumers[0])
         queues = (await sources.queues(broker=name)).get(name, ())
         with_dead = {queue.group for queue in queues if queue.dead}
         for consumer in (consumer for consumer in consumers if consumer.group in with_dead):
@@ -270,7 +272,7 @@ class Rehearser:
 
     def _has_other_producers(self, consumer: Consumer) -> bool:
         """Return whether the outbox's sample may not show what the consumer receives."""
-        if consumer.broker is None or consumer.is_local:
+        if consumer.broker is None or is_local(consumer):
             return False
         if Identifier(consumer).has_rules:
             return True
@@ -281,7 +283,7 @@ class Rehearser:
         self, consumer: Consumer, limit: int, confirm: Callable[[str], bool] | None
     ) -> None:
         sources = self._sources
-        broker = sources.postroom.broker_of(consumer)
+        broker = resources_of(sources.postroom).broker_for(consumer)
         skipped = f"the broker's messages for {consumer.name} were not sampled"
         if not isinstance(broker, Sampler):
             if _has_source(consumer):

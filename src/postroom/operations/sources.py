@@ -9,12 +9,13 @@ from postroom._internal.arguments import check_arguments
 from postroom._internal.redact import redacted
 from postroom.abilities.optional import Abilities
 from postroom.app import Postroom
-from postroom.app.wiring import runner_of
+from postroom.app.wiring import resources_of, runner_of
 from postroom.broker import Introduced, Keeper, QueueStatus
 from postroom.checks import store as store_checks
 from postroom.checks.finding import CONSUMER_PATH
 from postroom.checks.published import Verifier
 from postroom.consumer import Consumer
+from postroom.consumer.derived import introduce_consumer
 from postroom.desk import Desk
 from postroom.errors import (
     BrokerError,
@@ -109,13 +110,13 @@ class Sources:
         """Open the consumers' stores, and tell the brokers about their groups."""
         for database in self.databases[1:]:
             with self.tolerating(database):
-                await self.postroom.open_store(database.store, wait=False)
+                await resources_of(self.postroom).open_store(database.store, wait=False)
             if self.postroom.name is not None:
                 text = f"{database.title} is included whole, with the messages of every outbox"
                 self.warn("shared_inbox", text)
         introduce(self.postroom, (consumer.name for consumer in self.consumers))
         for consumer in self.consumers:
-            consumer.introduce_to(self.postroom.brokers.get(consumer.broker or ""))
+            introduce_consumer(consumer, self.postroom.brokers.get(consumer.broker or ""))
         return self
 
     def warn(self, code: str, message: str) -> None:

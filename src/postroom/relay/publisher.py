@@ -39,7 +39,7 @@ from postroom.message import FIELDS, REPLAY, Entry, Message
 from postroom.outcome import Dead, Retry
 from postroom.relay.leases import LaneLeases
 from postroom.relay.options import RelayOptions
-from postroom.route import Route
+from postroom.route import Route, introduce_route
 from postroom.tracing import tracer
 
 Answer = BrokerError | Retry | Dead | None
@@ -101,7 +101,7 @@ class BrokerCarrier:
             if pipelined and isinstance(broker, Pipelining)
             else broker.publish
         )
-        route.introduce_to(broker)
+        introduce_route(route, broker)
         if route.destination and isinstance(broker, DestinationWriter):
             self._publish = partial(broker.publish_to, route.destination, pipelined=pipelined)
         self._checks_fields = isinstance(broker, FieldCarrier)

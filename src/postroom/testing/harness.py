@@ -27,6 +27,7 @@ from postroom.checks.sends import assert_declared
 from postroom.codecs.unique import debounce_name
 from postroom.connections.captures import LatePut, captures
 from postroom.consumer import Consumer, ParkGaps, Result
+from postroom.consumer.derived import subscribes_to
 from postroom.consumer.options import ConsumerOptions
 from postroom.drivers import store_of
 from postroom.errors import SettingsError, StoreError
@@ -350,7 +351,7 @@ class Harness(PutAssertions):
             await self.broker.publish([message], timeout=timedelta(seconds=1))
         for declared in app.consumers:
             consumer = self._configured(declared)
-            subscribes = consumer.broker in brokers and consumer.subscribes_to(message.topic)
+            subscribes = consumer.broker in brokers and subscribes_to(consumer, message.topic)
             receives = subscribes or inbox_route(consumer.name) in places
             if receives and (message.id, consumer.name) not in self._done:
                 if message.id in self._puts.webhooks:

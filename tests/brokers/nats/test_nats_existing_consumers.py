@@ -9,6 +9,7 @@ from postroom.brokers.nats import NatsBroker
 from postroom.brokers.nats.mapping import ParsedMessage
 from postroom.errors import RefusedForGood, RefusedForNow, SettingsError, TopologyMissing
 from postroom.message import FIELDS
+from postroom.route import introduce_route
 from tests.brokers.nats.fixtures import broker, client, outcome, theirs, topic
 from tests.brokers.nats.own_server import own, running
 from tests.brokers.producing import (
@@ -137,7 +138,7 @@ def test_unsupported_fields_are_refused_by_name(fields, reason):
 
 def test_a_subject_is_no_stream_name():
     with pytest.raises(SettingsError, match="subject goes in `topic`"):
-        Route(stream="orders.paid").introduce_to(NatsBroker())
+        introduce_route(Route(stream="orders.paid"), NatsBroker())
 
 
 _USERS = """

@@ -10,6 +10,7 @@ import kombu
 import pytest
 
 from postroom import Consumer, Postroom, Settings, Source, events, ids
+from postroom.consumer.derived import introduce_consumer
 from postroom.operations import Operations
 from postroom.operations.status import health
 from postroom.stores.memory import MemoryStore
@@ -56,7 +57,7 @@ async def test_only_a_subscriber_without_a_heartbeat_ignores_the_pause(queue, mo
     settings = Settings(store="memory:", broker=url)
     async with Postroom(settings, store=store, observers=[log.append]) as app:
         operations = Operations(app)
-        consumer.introduce_to(app.broker)
+        introduce_consumer(consumer, app.broker)
         await app.broker.apply_topology({"billing": consumer.topics})
         async with running(app.run_consumer, consumer):
             await until(has_started.is_set)

@@ -10,6 +10,7 @@ import pytest
 from postroom import Route, Source
 from postroom.brokers.rabbitmq import RabbitmqBroker
 from postroom.errors import OutcomeUnknown, RefusedForGood, RefusedForNow, SettingsError
+from postroom.route import introduce_route
 from tests.brokers.rabbitmq.fixtures import (
     TIMEOUT,
     TOPIC,
@@ -35,7 +36,7 @@ async def connect(rabbit, exchange):
 
         async def opened(route, **options):
             broker = client(**options)
-            route.introduce_to(broker)
+            introduce_route(route, broker)
             await broker.open()
             return broker
 
@@ -197,4 +198,4 @@ async def test_inspection_reports_state_permissions_and_risks(connect, plain, ra
 )
 def test_an_unusable_destination_is_refused(option, reason):
     with pytest.raises(SettingsError, match=reason):
-        Route(**{option: "x" * 256}).introduce_to(RabbitmqBroker())
+        introduce_route(Route(**{option: "x" * 256}), RabbitmqBroker())

@@ -13,6 +13,8 @@ from uuid import uuid4
 import pytest
 
 from postroom import Postroom, Route
+from postroom.app.wiring import resources_of
+from postroom.consumer.derived import introduce_consumer
 from postroom.errors import Undecodable, UnknownType
 from postroom.message import State
 from postroom.operations import Operations, Selection
@@ -114,8 +116,10 @@ class Shop:
         """Create the topology, and start the workers, which may wait for a move."""
         async with AsyncExitStack() as stack:
             for consumer in app.consumers:
-                if (broker := app.broker_of(consumer)) and hasattr(broker, "apply_topology"):
-                    consumer.introduce_to(broker)
+                if (broker := resources_of(app).broker_for(consumer)) and hasattr(
+                    broker, "apply_topology"
+                ):
+                    introduce_consumer(consumer, broker)
                     await broker.apply_topology({consumer.group: consumer.topics})
             started = time.monotonic()
             for consumer in app.consumers:

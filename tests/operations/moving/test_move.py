@@ -7,6 +7,7 @@ from sqlalchemy import text
 
 from postroom import IgnoreStale, Route, Source, ids
 from postroom.abilities.gap_log import RECORDED, write_gap
+from postroom.app.wiring import resources_of
 from postroom.broker import Gap
 from postroom.connections import run
 from postroom.errors import ConsumerNotFound, InvalidOperation, Undecodable
@@ -53,7 +54,7 @@ async def test_a_renamed_consumer_continues_and_its_old_name_is_gone(shop):
         await shop.finish(app, "placed paid")
         if app.broker.features.count_lag:
             result = await Operations(app).retire("billing").apply(actor=ACTOR)
-        app.know([shop.name("billing")])
+        resources_of(app).know([shop.name("billing")])
         status = await Operations(app).status()
 
     assert result.retired
@@ -366,7 +367,7 @@ async def test_the_backlog_of_a_source_moves_only_with_its_declaration(shop):
         result = await shop.move(app, "billing", "invoicing").apply(actor=ACTOR)
     async with shop.deployed(invoicing="paid") as app:
         await shop.finish(app, "paid")
-        app.know(["legacy"])
+        resources_of(app).know(["legacy"])
 
         assert "legacy" in {queue.group for queue in await app.broker.queues()}
     assert "still_subscribed" in [notice.code for notice in result.warnings]

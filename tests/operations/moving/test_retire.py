@@ -6,6 +6,7 @@ import pytest
 
 from postroom import Source
 from postroom.abilities.gap_log import RECORDED, write_gap
+from postroom.app.wiring import resources_of
 from postroom.broker import Gap
 from postroom.errors import ConsumerNotFound, InvalidOperation, Undecodable
 from postroom.operations import Operations
@@ -36,7 +37,7 @@ async def test_a_retired_consumer_leaves_no_problem(shop):
         again = await operations.retire(name).apply(actor=ACTOR)
         async with shop.running(app):
             await shop.handled(15)
-            app.know([name])
+            resources_of(app).know([name])
             status = await operations.status(max_age=timedelta(hours=1))
         queues = await group_queues(app.broker, name)
 
@@ -103,7 +104,7 @@ async def test_a_queue_that_a_source_names_stays(shop, retired):
     async with shop.deployed(options={"invoicing": {"source": source}}, invoicing="paid") as app:
         result = await Operations(app).retire(retired, force=True).apply(actor=ACTOR)
     async with shop.deployed() as app:
-        app.know(["billing"])
+        resources_of(app).know(["billing"])
         queues = await group_queues(app.broker, "billing")
 
     assert "not_deleted" in [notice.code for notice in result.warnings]

@@ -28,6 +28,7 @@ from postroom.cli.runtime import (
 )
 from postroom.cli.views.template import SECRETS_OMITTED, template
 from postroom.consumer import Consumer
+from postroom.consumer.derived import introduce_consumer
 from postroom.drivers import broker_of, store_of
 from postroom.errors import BrokerError, TopologyMissing
 from postroom.operations.members import AnyApp, AnyConsumer, outboxes_of
@@ -238,7 +239,7 @@ async def _ping(
     for consumer in consumers:
         if isinstance(consumer, Consumer):
             routed = consumer.within(Routes(postroom.settings.routes))
-            routed.introduce_to(postroom.brokers.get(consumer.broker or ""))
+            introduce_consumer(routed, postroom.brokers.get(consumer.broker or ""))
     missing = []
     for name, broker in postroom.brokers.items() if is_needed else ():
         try:

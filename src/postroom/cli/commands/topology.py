@@ -51,12 +51,13 @@ from postroom.cli.topology_checks import (
     warn_of_takeovers,
 )
 from postroom.consumer import Consumer
+from postroom.consumer.derived import introduce_consumer
 from postroom.drivers import broker_of
 from postroom.errors import PostroomError, SettingsError
 from postroom.operations.members import AnyApp, AnyConsumer, outboxes_of
 from postroom.operations.notices import broker_title, counted
 from postroom.outboxes import Outboxes, TenantConsumer
-from postroom.route import DEFAULT_BROKER, Routes
+from postroom.route import DEFAULT_BROKER, Routes, introduce_route
 from postroom.settings import Settings, require_broker
 
 app = typer.Typer()
@@ -215,10 +216,10 @@ def _topologies(
         broker = broker_of(settings, name) if application is None else application.brokers[name]
         for _, consumer in consumers:
             if consumer.broker == name:
-                consumer.within(Routes(settings.routes)).introduce_to(broker)
+                introduce_consumer(consumer.within(Routes(settings.routes)), broker)
         routes = [route for route in settings.routes if route.broker == name and route.uses_broker]
         for route in routes:
-            route.introduce_to(broker)
+            introduce_route(route, broker)
         has_own_route = any(not route.destination for route in routes)
         groups = wanted.get(name, {})
         if routes and not has_own_route and not groups and isinstance(broker, RouteInspector):

@@ -64,6 +64,7 @@ from postroom.cli.worker_process import Launcher, Parent, is_command_line
 from postroom.connections.tracked_threads import TrackingExecutor
 from postroom.consumer import Consumer
 from postroom.consumer.attempts.stopping import end_unfinished_handlers
+from postroom.consumer.derived import is_local
 from postroom.consumer.lifespans import within_lifespans
 from postroom.consumer.task_lookup import broken_modules
 from postroom.drivers import MEMORY, scheme_of
@@ -506,7 +507,7 @@ async def _run_until_empty(
 def _subscribed_brokers(host: AnyApp, consumers: Sequence[AnyConsumer]) -> set[str | None]:
     """Return the brokers of the consumers that local routes do not fully serve."""
     samples = (sample_of(consumer).within(host.routes) for consumer in consumers)
-    return {sample.broker for sample in samples if sample.broker and not sample.is_local}
+    return {sample.broker for sample in samples if sample.broker and not is_local(sample)}
 
 
 def _check_run(host: AnyApp, consumers: Sequence[AnyConsumer]) -> None:

@@ -21,6 +21,7 @@ from postroom.consumer.attempts.classification import FailureClassifier
 from postroom.consumer.attempts.deduplication import Progress
 from postroom.consumer.attempts.parts import AttemptParts
 from postroom.consumer.attempts.request import Attempt
+from postroom.consumer.derived import payload_limit
 from postroom.consumer.failures import CancelledByRequest
 from postroom.consumer.registration import Registration
 from postroom.consumer.result import AttemptOutcome, Failed, Locked, Result, Unavailable
@@ -38,7 +39,7 @@ class Attempts:
 
     def __init__(self, parts: AttemptParts) -> None:
         self._options = options = parts.options
-        self._max_bytes = options.max_payload_bytes
+        self._max_bytes = payload_limit(options)
         self._has_direct_deliveries = options.mode == "direct" and options.broker is not None
         self._driver = parts.driver
         self._active = parts.active

@@ -24,6 +24,7 @@ from postroom.consumer.attempts.classification import FailureClassifier
 from postroom.consumer.attempts.deduplication import Progress, is_cancelled
 from postroom.consumer.attempts.parts import AttemptParts
 from postroom.consumer.attempts.request import Attempt
+from postroom.consumer.derived import payload_limit
 from postroom.consumer.failures import (
     CancelledByRequest,
     TimeLimitError,
@@ -91,7 +92,7 @@ class Batches:
 
     def __init__(self, parts: AttemptParts, failures: FailureClassifier) -> None:
         self._options = options = parts.options
-        self._max_bytes = options.max_payload_bytes
+        self._max_bytes = payload_limit(options)
         self._database = parts.database
         self._versions = parts.versions
         self._deduplicator = parts.deduplicator

@@ -40,6 +40,7 @@ from postroom.consumer.attempts.handler_threads import threads_of
 from postroom.consumer.attempts.parts import AttemptParts
 from postroom.consumer.attempts.request import Attempt, LeasedRow, StoredRow
 from postroom.consumer.contexts import AsyncCallContext, CallContext, CallState
+from postroom.consumer.derived import follow_up_ids, payload_limit, stalled_after
 from postroom.consumer.failures import LeaseLostError, warning
 from postroom.consumer.handler_functions import require_run
 from postroom.consumer.registration import Registration, private_copy
@@ -95,7 +96,7 @@ class Calls:
 
     def __init__(self, parts: AttemptParts) -> None:
         self._options = options = parts.options
-        self._max_bytes = options.max_payload_bytes
+        self._max_bytes = payload_limit(options)
         self._database = parts.database
         self._cancellations = parts.cancellations
         self._versions = parts.versions
@@ -335,7 +336,7 @@ class Calls:
             raise LeaseLostError
         awaited = registration.is_async
         note = partial(self._note, asyncio.get_running_loop(), message)
-        scope = attempt.scope = ContextScope(options.follow_up_ids)
+        scope = attempt.scope = ContextScope(partial(follow_up_ids, options))
         run_sync = partial(self._run_sync, scope.await_check)
         state = scope.block = CallState(self._outbox, note, run_sync)
         context = (AsyncCallContext if awaited else CallContext)(
@@ -389,7 +390,7 @@ class Calls:
         message = attempt.message
         awaited = isinstance(context, AsyncCallContext)
         # Only `context.put` commits with the inbox row; it takes its ids from the scope.
-        ids = self._options.follow_up_ids(message, own_transaction=True)
+        ids = follow_up_ids(self._options, message, own_transaction=True)
         try:
             with caused_by(message, ids), attempt.span.current(), scope.await_check as await_check:
                 result = await handler(context) if awaited else handler(context)
@@ -508,7 +509,7 @@ class Calls:
         if leased is None or leased.seconds_left() > 0:
             return
         attempt.has_stalled = True
-        deadline = time.monotonic() + min(self._options.stalled_after, _LEASE_CHECK)
+        deadline = time.monotonic() + min(stalled_after(self._options), _LEASE_CHECK)
         while not task.done() and leased.seconds_left() <= 0 and time.monotonic() < deadline:
             await asyncio.wait((task,), timeout=_POLL)
 

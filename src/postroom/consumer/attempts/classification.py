@@ -26,6 +26,7 @@ from postroom.consumer.attempts.calls import CallFailedError
 from postroom.consumer.attempts.deduplication import NotBegunError, is_cancelled
 from postroom.consumer.attempts.parts import AttemptParts
 from postroom.consumer.attempts.request import Attempt
+from postroom.consumer.derived import failure_policy
 from postroom.consumer.failures import (
     AmbiguousError,
     FailurePolicy,
@@ -112,7 +113,7 @@ class FailureClassifier:
         self._has_batches = options.batch > 1
         self._peers = parts.peers
         self._cancellations = parts.cancellations
-        self._policy = options.failures
+        self._policy = failure_policy(options)
         self._handlers = options.handlers
         self._database = parts.database
         self._deduplicator = parts.deduplicator

@@ -21,6 +21,7 @@ from postroom.consumer.attempts.pausing import PausingMessages
 from postroom.consumer.attempts.request import Attempt
 from postroom.consumer.attempts.stats import AttemptStats, Totals
 from postroom.consumer.attempts.turns import process_turns
+from postroom.consumer.derived import stalled_after
 from postroom.consumer.options import ConsumerOptions
 from postroom.process.replacement import has_standby, owns_process
 
@@ -57,7 +58,7 @@ class RunningAttempts:
         self.pausing = PausingMessages()
         self.attempts: dict[Attempt, float] = {}
         """When each began, which includes its waits for a turn, a connection or a lock."""
-        self.long_after = min(options.stalled_after, LONG)
+        self.long_after = min(stalled_after(options), LONG)
         """Seconds after which an attempt is listed, and other keys stop waiting for it."""
         self.are_recorded = False
         """Whether the store has the tables for heartbeats."""

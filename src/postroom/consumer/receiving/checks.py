@@ -10,6 +10,7 @@ from postroom._internal.cache import BoundedCache
 from postroom._internal.patterns import is_misspelled_pattern, is_pattern, matches_pattern
 from postroom._observers import Observers
 from postroom.broker import SourceReader, Subscriber
+from postroom.consumer.derived import subscribes_to
 from postroom.consumer.failures import warning
 from postroom.consumer.options import ConsumerOptions
 from postroom.consumer.topics import keyed_types
@@ -82,7 +83,7 @@ def _missed_topics(options: ConsumerOptions, pattern: str) -> list[str]:
         if route.uses_broker and route.broker == options.broker:
             topics.add(class_topic or route.topic)
     prefix = options.handlers.matcher.prefix
-    return sorted(topic for topic in topics if topic and not options.subscribes_to(prefix + topic))
+    return sorted(topic for topic in topics if topic and not subscribes_to(options, prefix + topic))
 
 
 def split_keys(options: ConsumerOptions, broker: object) -> Iterator[Problem]:

@@ -9,6 +9,7 @@ from dataclasses import replace
 
 from postroom._internal.cache import BoundedCache
 from postroom.codecs.decoding import json_hash
+from postroom.consumer.derived import payload_limit
 from postroom.consumer.options import ConsumerOptions
 from postroom.consumer.topics import topics_of
 from postroom.errors import CodecUnavailable
@@ -62,7 +63,7 @@ class CopiedHeaders:
         return message
 
     def _content_of(self, message: Message) -> int | bytes | None:
-        content = json_hash(message, self._options.max_payload_bytes)
+        content = json_hash(message, payload_limit(self._options))
         if content is None and len(message.payload) <= _MAX_KEPT_BYTES:
             return message.payload
         return content
@@ -70,7 +71,7 @@ class CopiedHeaders:
     def _equals_original(self, message: Message) -> bool:
         """Return whether it is the intact message of its id, serialized in another way."""
         original = self._originals.get(message.id)
-        max_bytes = self._options.max_payload_bytes
+        max_bytes = payload_limit(self._options)
         if not isinstance(original, bytes):
             return original is not None and original == json_hash(message, max_bytes)
         registration = self._options.handlers.find(message)

@@ -17,6 +17,7 @@ from postroom.consumer.attempts.active import ActiveTasks
 from postroom.consumer.attempts.admission import NOT_ADMITTED, Admission
 from postroom.consumer.attempts.request import Attempt
 from postroom.consumer.attempts.shared import SharedParts
+from postroom.consumer.derived import broker_copy_check, deliveries_pass_stored, failure_policy
 from postroom.consumer.failures import (
     AmbiguousError,
     CancelledByRequest,
@@ -79,15 +80,15 @@ class DeliveryProcessor:
     def __init__(self, parts: SharedParts, acks: Acknowledger, admission: Admission) -> None:
         self._options = parts.options
         self._consumer = parts.options.name
-        self._failures = parts.options.failures
+        self._failures = failure_policy(parts.options)
         self._broker_retries = parts.options.mode == "broker"
         self._holds_local_keys = parts.options.source != Source() or bool(parts.options.key_from)
         """Whether a failed delivery stays open if the broker does not know its key.
 
         Open deliveries can fill the prefetch window, so only these two options enable it.
         """
-        self._is_head = parts.options.deliveries_pass_stored
-        self._is_copy = parts.options.broker_copy_check()
+        self._is_head = deliveries_pass_stored(parts.options)
+        self._is_copy = broker_copy_check(parts.options)
         self._database = parts.database
         self._attempts = parts.attempts
         self._versions = parts.versions
@@ -557,7 +558,7 @@ async def _drop_revoked(delivery: Delivery) -> Result:
 def stored_row(options: ConsumerOptions, delivery: Delivery) -> Kept:
     """Return the row for an unattempted delivery; one that is unidentified is dead."""
     error = identity_error(delivery)
-    outcome = None if error is None else options.failures.store(error, 1)
+    outcome = None if error is None else failure_policy(options).store(error, 1)
     return Kept(options.name, message_to_store(delivery), outcome)
 
 

@@ -19,6 +19,7 @@ from postroom.codecs.foreign import SERVICE_ID, sender_id
 from postroom.codecs.serializers import reader
 from postroom.consumer.attempts.rule_counts import RuleCounts
 from postroom.consumer.attempts.skips import Skips
+from postroom.consumer.derived import failure_policy, payload_limit
 from postroom.consumer.failures import reason_of
 from postroom.consumer.options import ConsumerOptions
 from postroom.consumer.receiving.codec_choice import body_codec, lacks_protobuf_class
@@ -83,8 +84,8 @@ class Identifier:
         self._skips = skips
         self._options = options
         self._handlers = options.handlers
-        self._policy = options.failures
-        self._max_bytes = options.max_payload_bytes
+        self._policy = failure_policy(options)
+        self._max_bytes = payload_limit(options)
         self._blocking_codecs = [codec for codec in self._handlers.codecs if codec.blocking]
         self._may_block = bool(self._blocking_codecs)
         self._decodes_keys = any(codec.decode_key for codec in self._handlers.codecs)

@@ -19,6 +19,7 @@ from postroom.codecs.foreign import envelope_types
 from postroom.codecs.keys import is_spelling_of, key_text
 from postroom.codecs.serializers import codec_of, field_value, has_default_value, wire_name
 from postroom.consumer.attempts.rule_counts import RuleCounts, rule_title
+from postroom.consumer.derived import payload_limit
 from postroom.consumer.options import ConsumerOptions
 from postroom.consumer.receiving.codec_choice import body_codec, key_codecs
 from postroom.consumer.receiving.identity import INT64_LIMIT, IdentifiedDelivery, UnidentifiedError
@@ -57,7 +58,7 @@ class Rules:
         self._counts = counts
         self._options = options
         self._handlers = options.handlers
-        self._max_bytes = options.max_payload_bytes
+        self._max_bytes = payload_limit(options)
         self._matcher = self._handlers.matcher
         self._has_source = options.source != Source()
         self._warn = warn

@@ -10,6 +10,7 @@ from postroom._internal.store_clock import REFRESH_SECONDS, StoreClock
 from postroom._internal.tasks import cancel_until_done, unless_stopped, wait_at_most
 from postroom.broker import Delivery, GroupPreparer, Subscriber
 from postroom.consumer.attempts.shared import SharedParts
+from postroom.consumer.derived import introduce_consumer, stalled_after
 from postroom.consumer.handler_functions import is_async
 from postroom.consumer.receiving.ack import Acknowledger
 from postroom.consumer.receiving.catch_up import CatchUp
@@ -77,7 +78,7 @@ class Subscription:
 
         `prepare` runs before the first subscription, once the database can be used.
         """
-        self._options.introduce_to(broker)
+        introduce_consumer(self._options, broker)
         checks = SubscriptionChecks(self._options, broker, self._observers)
         reason = await unless_stopped(self._probe(), stop)
         if reason is not None:
@@ -197,7 +198,7 @@ class Subscription:
                     await unless_stopped(worker.end(), self._operator_pause.resumed)
                 # Within the subscription, so that running handlers can acknowledge. A hung one
                 # must not hold up the next subscription.
-                await worker.end(within=self._options.stalled_after)
+                await worker.end(within=stalled_after(self._options))
                 if stop.is_set() and not self._may_redeliver_running():
                     await worker.end()
                 self._state.is_left = stop.is_set()
@@ -279,7 +280,7 @@ class Subscription:
             return
         handing_over = asyncio.create_task(hand_over())
         try:
-            await worker.pause(within=self._options.stalled_after)
+            await worker.pause(within=stalled_after(self._options))
             await self._held.protect(worker, held)
             if state.outage is not None:
                 await self._pause(state.outage, stop)

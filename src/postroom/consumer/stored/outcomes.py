@@ -9,6 +9,7 @@ from postroom._internal.cache import BoundedCache
 from postroom.consumer.attempts.admission import Admission
 from postroom.consumer.attempts.request import Attempt
 from postroom.consumer.attempts.shared import SharedParts
+from postroom.consumer.derived import failure_policy
 from postroom.consumer.failure_hooks import hook_id, with_hook
 from postroom.consumer.failures import AmbiguousError, LeaseLostError, pause_reason, retry_event
 from postroom.consumer.result import AttemptOutcome, Failed, Locked, Result, Split, Unavailable
@@ -49,7 +50,7 @@ class RowOutcomes:
     ) -> None:
         self._consumer = parts.options.name
         self._store = store
-        self._policy = parts.options.failures
+        self._policy = failure_policy(parts.options)
         self._handlers = parts.options.handlers
         self._database = parts.database
         self._attempts = parts.attempts

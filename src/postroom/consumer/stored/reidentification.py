@@ -17,6 +17,7 @@ from postroom import events
 from postroom._internal.cache import BoundedCache
 from postroom.abilities.workers import running_in
 from postroom.consumer.attempts.shared import SharedParts
+from postroom.consumer.derived import failure_policy
 from postroom.consumer.failures import skip_event
 from postroom.consumer.receiving.identifier import Identifier
 from postroom.consumer.receiving.identity import UnidentifiedError
@@ -127,15 +128,15 @@ class Reidentification:
                 verdicts[entry.seq] = Sent()
                 self._unreported[entry.seq] = events.Duplicate(consumer=consumer, message=message)
             elif other is not None:
-                verdicts[entry.seq] = Dead(_ID_CONFLICT, blocks=self._options.failures.park)
+                verdicts[entry.seq] = Dead(_ID_CONFLICT, blocks=failure_policy(self._options).park)
             elif isinstance(store, Reidentifies):
                 return None
             elif message.type != entry.message.type:
-                verdicts[entry.seq] = Dead(_OLD_DRIVER, blocks=self._options.failures.park)
+                verdicts[entry.seq] = Dead(_OLD_DRIVER, blocks=failure_policy(self._options).park)
         return verdicts
 
     def _outcome_of(self, entry: Entry, error: UnidentifiedError) -> Outcome | Unavailable:
-        policy = self._options.failures
+        policy = failure_policy(self._options)
         match error.action:
             case "ignore":
                 event = skip_event(self._options.name, entry.message, "ignored")
@@ -164,7 +165,7 @@ class Reidentification:
             page = await store.find(query, limit=_PAGE)
             for entry, message in zip(page, await self._new_messages(page), strict=True):
                 if message is not None and not await self._with_same_id(store, entry, message):
-                    parks = self._options.failures.park and message.key != entry.message.key
+                    parks = failure_policy(self._options).park and message.key != entry.message.key
                     await store.reidentify(replace(entry, blocks=entry.blocks or parks), message)
             self._rewritten_to = page[-1].seq if len(page) == _PAGE else 0
         self._versions.wake()  # the rows are due

@@ -32,6 +32,7 @@ from postroom.abilities.workers import INTERRUPTED, running_in
 from postroom.consumer.attempts.admission import NOT_ADMITTED, Admission, RateToken, Slot
 from postroom.consumer.attempts.request import Attempt, LeasedRow
 from postroom.consumer.attempts.shared import SharedParts
+from postroom.consumer.derived import stalled_after
 from postroom.consumer.failures import reason_of
 from postroom.consumer.rate_limit import RateLimit, RateLimiter
 from postroom.consumer.result import Split, Unavailable
@@ -210,7 +211,7 @@ class InboxWorker(RouteWorker):
         self.is_finishing = True
         self.wakeup.set()
         # The inbox row of any other transaction keeps the next owner from repeating it.
-        deadline = math.inf if has_calls else time.monotonic() + self._consumer.stalled_after
+        deadline = math.inf if has_calls else time.monotonic() + stalled_after(self._consumer)
         while self._tasks and (time.monotonic() < deadline or self.handovers.rows):
             await asyncio.wait(self._tasks, timeout=self._running.tick)
             if self._tasks:
@@ -230,7 +231,7 @@ class InboxWorker(RouteWorker):
     async def flush(self) -> None:
         """Wait briefly for the running handlers, and settle; the next owner finds the rest."""
         if self._ahead.running and self._tasks and not self.is_finishing:
-            await asyncio.wait(self._tasks, timeout=self._consumer.stalled_after)
+            await asyncio.wait(self._tasks, timeout=stalled_after(self._consumer))
         async with self._store_lock:
             await self._settle_finished()
 
@@ -524,7 +525,7 @@ class InboxWorker(RouteWorker):
                 self._pause_once(outcome.reason)
             failures += 1
             delay = self._consumer.probe.delay(failures).total_seconds()
-            await asyncio.sleep(min(delay, self._consumer.stalled_after))
+            await asyncio.sleep(min(delay, stalled_after(self._consumer)))
             attempt = self._new_attempt(row, admission, backlog)
             outcome = await self._outcomes.of(row, attempt, await self._attempts.run(attempt))
         return outcome

@@ -46,6 +46,7 @@ from postroom.connections.interrupts import (
 from postroom.connections.outages import outage, tag_commit_error, too_many_connections
 from postroom.connections.transaction import join, join_async
 from postroom.consumer.contexts import AsyncContext, Context
+from postroom.consumer.derived import derives_ids, follow_up_ids
 from postroom.consumer.failures import warning
 from postroom.consumer.handler_functions import is_async, require_run
 from postroom.consumer.options import ConsumerOptions
@@ -167,11 +168,11 @@ class Executor:
         """Begin, work and commit, in the job's task or thread."""
         clear_chain_block()
         options = self.options
-        scope = ContextScope(options.follow_up_ids)
+        scope = ContextScope(partial(follow_up_ids, options))
         as_cause: AbstractContextManager[None] = _NOTHING
         if cause is not None:
             as_cause = scope.caused_by(cause)
-        elif options.derives_ids:
+        elif derives_ids(options):
             as_cause = without_cause(options.name)
         scope.runner = running_task_or_thread()
         hook_check = HookAwaitCheck(scope.runner)

@@ -9,6 +9,7 @@ from django.core.checks import CheckMessage, Error, Warning  # noqa: A004
 from django.db import connections
 
 from postroom.app import Postroom
+from postroom.app.wiring import resources_of
 from postroom.checks.broker import uses_default_broker
 from postroom.errors import SettingsError
 from postroom.integrations.django.conf import consumer_paths, databases, settings_of
@@ -70,7 +71,7 @@ def _needs_broker(settings: Settings) -> bool:
 def _check_database(alias: str) -> Iterator[CheckMessage]:
     settings, connection = settings_of(alias), connections[alias]
     postroom = Postroom(settings)  # checks the URLs, and that their client libraries are installed
-    if (found := postroom.implicit_broker()) is not None and _needs_broker(settings):
+    if (found := resources_of(postroom).implicit_broker()) is not None and _needs_broker(settings):
         yield Warning(
             f"For the database {alias!r}, {found.problem}.",
             hint='Set POSTROOM = {"broker": "URL"}, or the variable POSTROOM_BROKER.',

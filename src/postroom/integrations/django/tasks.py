@@ -23,6 +23,7 @@ from django.utils import timezone
 
 from postroom._derived_ids import follow_up_id
 from postroom.connections.django import savepoint
+from postroom.consumer.derived import failure_policy
 from postroom.consumer.failures import (
     CancelledByRequest,
     FailurePolicy,
@@ -150,7 +151,7 @@ class PostroomBackend(BaseTaskBackend):
 
         @consumer.on(message_type, transaction=self._atomic)
         def run_task(message: Message, context: Any) -> None:
-            self._run(self._load(message), context, consumer.failures)
+            self._run(self._load(message), context, failure_policy(consumer))
 
         return consumer
 

@@ -20,6 +20,7 @@ from postroom.codecs import decode
 from postroom.codecs.unique import debounce_name
 from postroom.connections.call_scope import CallScope, with_call_scope
 from postroom.consumer import Consumer, ParkGaps, Result
+from postroom.consumer.derived import subscribes_to
 from postroom.consumer.options import ConsumerOptions
 from postroom.errors import SettingsError
 from postroom.events import DeadLettered, Event, HandlerFailed
@@ -182,7 +183,7 @@ def _subscribers(
         if route.name == entry.route
         for consumer in consumers
         if consumer.broker == route.broker and consumer.name not in route.consumers
-        if consumer.subscribes_to(entry.message.topic)
+        if subscribes_to(consumer, entry.message.topic)
     ]
 
 

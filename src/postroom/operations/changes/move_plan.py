@@ -10,6 +10,7 @@ from postroom.abilities.moving import ConsumerTables, consumer_tables
 from postroom.abilities.skip_advice import total_skips
 from postroom.abilities.type_history import type_histories
 from postroom.abilities.workers import SkipCount, TypeHistory
+from postroom.app.wiring import resources_of
 from postroom.broker import ALL_TOPICS, Broker, Keeper, QueueStatus, Source
 from postroom.checks.takeovers import (
     GUIDE,
@@ -24,6 +25,7 @@ from postroom.checks.takeovers import (
     was_shared,
 )
 from postroom.consumer import Consumer
+from postroom.consumer.derived import deliveries_pass_stored, introduce_consumer
 from postroom.consumer.topics import topics_of
 from postroom.consumer.versions import ParkGaps
 from postroom.errors import ConsumerNotFound, InvalidOperation, UnknownType
@@ -380,7 +382,7 @@ async def _sides(
     require_up(sources)
     new = declared[new_name]
     if old_store is not None and has_own_database:
-        await postroom.open_store(old_store, wait=False)
+        await resources_of(postroom).open_store(old_store, wait=False)
         old_home = Database(old_store, old_name)
     old = declared.get(old_name) or await _undeclared(sources, old_name, old_home, new)
     is_old_declared = old_name in declared and old_name != new_name
@@ -392,7 +394,7 @@ async def _sides(
         tables = consumer_tables(home.store)
         workers = await home.abilities.workers()
         histories = type_histories(worker for worker in workers if worker.consumer == consumer.name)
-        broker = postroom.broker_of(consumer)
+        broker = resources_of(postroom).broker_for(consumer)
         sides.append(Side(consumer, is_declared, home, broker, histories, tables))
     return sides[0], sides[1]
 
@@ -402,7 +404,7 @@ async def _undeclared(sources: Sources, name: str, home: Database, new: Consumer
     old = replace(new, name=name)
     names_queue = bool(new.source.queue or new.source.group)
     if not names_queue:
-        old.introduce_to(sources.postroom.broker_of(old))
+        introduce_consumer(old, resources_of(sources.postroom).broker_for(old))
     groups = await own_queues_of(sources, name, home)
     brokers = sorted({broker for broker, _ in groups})
     queues = [queue for own in groups.values() for queue in own]
@@ -457,7 +459,7 @@ async def _check(plan: MovePlan) -> None:
     for side in (old, new):
         queues = []
         if side.broker is not None and (plan.uses_broker or plan.empties_group):
-            side.consumer.introduce_to(side.broker)
+            introduce_consumer(side.consumer, side.broker)
         if side.broker is not None and plan.uses_broker:
             queues = await plan.queues(side)
             await _check_broker(plan, side, queues)
@@ -482,7 +484,7 @@ async def _check(plan: MovePlan) -> None:
 
 async def _check_broker(plan: MovePlan, side: Side, queues: Sequence[QueueStatus]) -> None:
     consumer = side.consumer
-    if consumer.deliveries_pass_stored and (side is plan.new or not plan.retires):
+    if deliveries_pass_stored(consumer) and (side is plan.new or not plan.retires):
         raise InvalidOperation(
             f"consumer {side.name} has mode='broker', so new deliveries would overtake the "
             "messages that a move stores",

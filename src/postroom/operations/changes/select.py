@@ -5,6 +5,7 @@ from dataclasses import replace
 from datetime import UTC, datetime
 from typing import NamedTuple
 
+from postroom.app.wiring import resources_of
 from postroom.broker import Keeper
 from postroom.errors import InvalidOperation
 from postroom.message import State
@@ -158,7 +159,7 @@ def pinned_source(sources: Sources, action: Action, pins: Sequence[Pin]) -> Mess
             f"the preview has dead letters in the broker {name!r:.80}, which these settings lack",
             fix="preview the change again",
         )
-    sources.postroom.know([group])
+    resources_of(sources.postroom).know([group])
     consumer = consumer_of_group(sources.postroom.name, group)
     return BrokerSource(
         broker, name, group, consumer, ids=ids, receiver=sources.receiver(name, group)

@@ -43,6 +43,7 @@ from postroom.codecs.keys import is_spelling_of
 from postroom.codecs.serializers import field_value
 from postroom.consumer import Consumer
 from postroom.consumer.attempts.rule_counts import rule_title
+from postroom.consumer.derived import payload_limit, subscribes_to
 from postroom.consumer.failures import reason_of
 from postroom.consumer.receiving.identifier import Identifier
 from postroom.consumer.receiving.identity import identity_error
@@ -151,7 +152,7 @@ class _ConsumerCheck:
         rest = topic.removeprefix(ANY_OUTBOX)
         tenants = (name.partition(".")[0] for name in self._consumer.topics)
         topics = (
-            tenant + rest for tenant in tenants if self._consumer.subscribes_to(tenant + rest)
+            tenant + rest for tenant in tenants if subscribes_to(self._consumer, tenant + rest)
         )
         return contract._replace(template=replace(contract.template, topic=next(topics, topic)))
 
@@ -175,7 +176,7 @@ class _ConsumerCheck:
             return None if may_be_read else False
         if source.queue or any(name.lower().startswith(_OWN_PREFIX) for name in named):
             return None
-        return not named and consumer.subscribes_to(message.topic)
+        return not named and subscribes_to(consumer, message.topic)
 
     def _sources(self) -> str:
         source = self._consumer.source
@@ -270,7 +271,7 @@ class _ConsumerCheck:
         """`data` replaces the payload."""
         if data is not ...:
             message = replace(message, payload=json.dumps(data).encode())
-        return registration.decode(message, self._consumer.max_payload_bytes)
+        return registration.decode(message, payload_limit(self._consumer))
 
     def _error_of(self, registration: Registration, message: Message, data: object) -> str | None:
         # An example is made up, so its error may show values even if its class is sensitive.

@@ -10,6 +10,7 @@ from postroom import ids
 from postroom._internal.clock import to_micros
 from postroom.abilities.moving import MovesConsumers
 from postroom.abilities.reconciling import Reconcilable, SentRow
+from postroom.app.wiring import resources_of
 from postroom.broker import Broker, Keeper
 from postroom.checks.takeovers import Takeover, covers, unfinished_takeovers
 from postroom.consumer import Consumer
@@ -247,7 +248,10 @@ class Account:
         return Notice(code="overtakes_sensitive", message=text, level=level)
 
     async def _explain(self, *, include_in_flight: bool) -> None:
-        broker, backlog = self._sources.postroom.broker_of(self._consumer), InFlight(0)
+        broker, backlog = (
+            resources_of(self._sources.postroom).broker_for(self._consumer),
+            InFlight(0),
+        )
         problem = None
         await self._recheck()
         if self.candidates and broker is not None:

@@ -7,6 +7,7 @@ from datetime import datetime
 from postroom._internal.tasks import task_group
 from postroom.abilities.reconciling import Reconcilable, SentRow
 from postroom.consumer import Consumer
+from postroom.consumer.derived import is_local
 from postroom.errors import ConsumerNotFound, InvalidOperation
 from postroom.operations.history import AuditHistory
 from postroom.operations.notices import Notice
@@ -110,10 +111,10 @@ def _unchecked_warnings(
     # Unknown messages have their own warning, and no broker can lose those of a local consumer.
     names = {balance.consumer for balance in unchecked if not balance.unknown}
     if len(unchecked) < len(consumers):
-        names -= {consumer.name for consumer in consumers if consumer.is_local}
+        names -= {consumer.name for consumer in consumers if is_local(consumer)}
     if not names:
         return []
-    if all(consumer.is_local for consumer in consumers):
+    if all(is_local(consumer) for consumer in consumers):
         text = "nothing was compared: tasks and local routes use no broker, and need no reconcile"
         return [Notice(code="nothing_compared", message=text)]
     text = (

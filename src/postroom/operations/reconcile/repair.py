@@ -17,6 +17,7 @@ from postroom._internal.clock import to_micros
 from postroom.abilities.reconciling import Reconcilable
 from postroom.chain import OUTBOX
 from postroom.consumer import Consumer
+from postroom.consumer.derived import deliveries_pass_stored
 from postroom.message import Entry, Message
 from postroom.operations.changes.change import Plan
 from postroom.operations.changes.execute import announce
@@ -113,7 +114,7 @@ async def plan_repair(report: Reconciliation, _limit: int) -> RepairPlan:
             sources.warn("never_seen", text)
         sources.warnings += candidates.order_warnings
     for consumer in sources.consumers:
-        if consumer.name in missing and consumer.deliveries_pass_stored:
+        if consumer.name in missing and deliveries_pass_stored(consumer):
             text = (
                 f"consumer {consumer.name} has mode='broker', so queued messages can overtake "
                 "repaired ones; to keep the order, run it with on_failover='pause' or another mode"

@@ -8,6 +8,7 @@ from typing import Self
 
 from postroom._internal.redact import redacted
 from postroom._internal.store_clock import StoreClock
+from postroom.app.wiring import resources_of
 from postroom.broker import Broker, Keeper, TopicsIntroduced
 from postroom.checks import broker as broker_checks
 from postroom.checks import consumer as consumer_checks
@@ -19,6 +20,7 @@ from postroom.checks.takeovers import takeover_warnings
 from postroom.connections.outages import too_many_connections
 from postroom.connections.sqlstates import STATEMENT_TIMEOUT
 from postroom.consumer import Consumer
+from postroom.consumer.derived import introduce_consumer
 from postroom.errors import (
     BrokerUnavailable,
     ListingUnavailable,
@@ -223,7 +225,7 @@ class Checker:
     async def run(self) -> Self:
         """Check the stores, consumers and brokers, and read the status."""
         postroom, sources = self._postroom, self._sources
-        postroom.know(consumer.group for consumer in sources.consumers)
+        resources_of(postroom).know(consumer.group for consumer in sources.consumers)
         await self._check_stores()
         self._checked += [
             f"store of {consumer.name}"
@@ -236,7 +238,7 @@ class Checker:
         if broker_checks.uses_default_broker(
             postroom.settings, sources.consumers, self._routes_with_rows
         ):
-            self._add(postroom.implicit_broker())
+            self._add(resources_of(postroom).implicit_broker())
         self._add(broker_checks.external_broker(postroom.settings, postroom.brokers))
         is_needed = broker_checks.needs_broker(
             postroom.settings, postroom.brokers, sources.consumers, self._routes_with_rows
@@ -376,7 +378,7 @@ class Checker:
         yield broker_checks.size_limit(name, broker, settings.limits)
         yield third_party.unchecked(name, broker, consumers)
         for consumer in consumers:
-            consumer.introduce_to(broker)
+            introduce_consumer(consumer, broker)
         await ping(broker, probe=self._probe, passive=self._passive)
         if isinstance(broker, TopicsIntroduced):
             broker.know_topics(await self._published_topics(name), group=None)

@@ -10,6 +10,7 @@ from postroom.abilities.optional import Abilities
 from postroom.abilities.reserved_rows import AWAITS_HANDLER
 from postroom.abilities.running_rows import is_handed_over, running_rows
 from postroom.app import Postroom
+from postroom.app.wiring import resources_of
 from postroom.broker import ALL_TOPICS, Keeper
 from postroom.consumer import Consumer
 from postroom.errors import BrokerUnavailable, InvalidOperation, ListingUnavailable
@@ -115,13 +116,13 @@ def queues_empty(
     """Return an emptiness check for these consumers' queues and inboxes."""
     keepers: dict[str, Keeper] = {}
     for consumer in consumers:
-        broker = postroom.broker_of(consumer)
+        broker = resources_of(postroom).broker_for(consumer)
         if broker is None or consumer.broker is None:
             continue
         if not isinstance(broker, Keeper):
             raise InvalidOperation(f"{broker.name} cannot report whether a queue is empty")
         keepers[consumer.broker] = broker
-    postroom.know(consumer.group for consumer in consumers)
+    resources_of(postroom).know(consumer.group for consumer in consumers)
 
     async def empty() -> bool:
         active = [

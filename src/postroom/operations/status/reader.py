@@ -18,12 +18,14 @@ from postroom.abilities.reserved_rows import lacks_handler, waits_without_failur
 from postroom.abilities.running_rows import is_handed_over
 from postroom.abilities.workers import Worker
 from postroom.app import Postroom
+from postroom.app.wiring import resources_of
 from postroom.broker import ALL_TOPICS, BacklogReader, Keeper, LagReader, QueueStatus
 from postroom.checks.broker import implicit_broker, needs_broker, uses_default_broker
 from postroom.checks.consumer import database_mismatch
 from postroom.checks.finding import Finding
 from postroom.checks.store import replication_status, server_findings
 from postroom.consumer import Consumer
+from postroom.consumer.derived import introduce_consumer
 from postroom.errors import (
     BrokerError,
     ListingUnavailable,
@@ -268,7 +270,7 @@ class StatusReader:
         consumers = [consumer for own in sources for consumer in own.consumers]
         if not uses_default_broker(self.host.settings, consumers, _routes_with_rows(statuses)):
             return []
-        root, finding = self.root, self.root.implicit_broker()
+        root, finding = self.root, resources_of(self.root).implicit_broker()
         for tenant in (own for own in sources if own.postroom is not root):
             finding = finding or implicit_broker(self.host.settings, tenant.main.store, root.broker)
         return [Notice(code="default_broker", message=finding.sentence())] if finding else []
@@ -332,7 +334,7 @@ class StatusReader:
         postroom, store, is_main = sources.postroom, database.store, database is sources.main
         if postroom is not self.host:
             await postroom.__aenter__()
-        await postroom.open_store(store, wait=False)
+        await resources_of(postroom).open_store(store, wait=False)
         abilities = database.abilities
         stats = await (abilities.quick_stats() if self.monitoring else store.stats())
         pauses = await abilities.pauses()
@@ -437,7 +439,7 @@ class StatusReader:
         broker, url = self.host.brokers[name], redacted(self.host.settings.by_broker.get(name, ""))
         consumers = [consumer for consumer in consumers if consumer.broker == name]
         for consumer in consumers:
-            consumer.introduce_to(broker)
+            introduce_consumer(consumer, broker)
         status = BrokerStatus(
             name=name,
             url=url,

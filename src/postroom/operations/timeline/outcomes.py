@@ -8,6 +8,7 @@ from datetime import datetime, timedelta
 from postroom import ids
 from postroom.broker import ALL_TOPICS, QueueStatus
 from postroom.consumer import Consumer
+from postroom.consumer.derived import subscribes_to
 from postroom.message import Message, State, made_at
 from postroom.operations.groups import queue_size, receives
 from postroom.operations.history import prune_cutoffs
@@ -104,7 +105,7 @@ def _subscribers(evidence: Evidence) -> set[str]:
         }
     queues = (one for broker in brokers for one in evidence.queues.get(broker, ()))
     return {
-        *(one.name for one in named if one.broker in brokers and one.subscribes_to(topic or "")),
+        *(one.name for one in named if one.broker in brokers and subscribes_to(one, topic or "")),
         *(one.group for one in queues if one.topic == topic),
     }
 

@@ -9,6 +9,7 @@ from typing import Any
 from urllib.parse import quote
 
 from postroom.app import Postroom
+from postroom.app.wiring import resources_of
 from postroom.brokers.sqlite import EmbeddedBroker
 from postroom.connections import sqlite3_transactions
 from postroom.consumer import Consumer
@@ -58,7 +59,7 @@ class Shop:
 
     async def create_tables(self) -> None:
         """Create all tables; `postroom` must be open."""
-        await self.postroom.open_store(self.billing_store)
+        await resources_of(self.postroom).open_store(self.billing_store)
         await self.postroom.store.migrate()
         await self.billing_store.migrate()
         await _execute(self._begin_shop, _ORDERS)
