@@ -29,7 +29,14 @@ plugins:
         python:
           paths: [src]
           options:
-            filters: ["!^_", "^__init__$"]
+            filters:
+              - "!^_"
+              - "^__init__$"
+              # Members that only Postroom's own modules use.
+              - "!^(observing|run_relay|name_of|is_open|abandoned|template|wake|mark_many)$"
+              - "!^((store|broker)_is_implicit|by_broker|by_outbox|has_many_outboxes)$"
+              - "!^(places|uses_broker|of_type|decide|is_json|other_than|(from|to)_header|with_headers)$"
+              - "!^(rendered|sentence|with_path|is_late|lateness|runs_of|state_of|has_worker|unlisted_since)$"
             heading_level: 3
             members_order: source
             merge_init_into_class: true

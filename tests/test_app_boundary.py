@@ -77,14 +77,14 @@ async def test_running_calls_the_methods_of_a_subclass():
         def relay(self):
             raise LookupError("relay")
 
-        async def open_store(self, _store):
-            raise LookupError("open_store")
+        async def prepare(self, _consumer):
+            raise LookupError("prepare")
 
     app = Refusing(IN_MEMORY)
 
     with pytest.raises(LookupError, match="relay"):
         await app.run_relay()
-    with pytest.raises(LookupError, match="open_store"):
+    with pytest.raises(LookupError, match="prepare"):
         await app.run_consumer(Consumer("billing", begin=app.begin, store=app.store))
 
 

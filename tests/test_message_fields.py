@@ -7,7 +7,8 @@ from uuid import UUID
 import pytest
 
 from postroom import Message
-from postroom.codecs import MAX_KEY_BYTES, MAX_TYPE_BYTES, check, encode
+from postroom.codecs import encode
+from postroom.codecs.validation import MAX_KEY_BYTES, MAX_TYPE_BYTES, check
 from postroom.errors import InvalidMessage
 
 NOW = datetime(2024, 2, 29, 23, 59, 59, 999999, tzinfo=UTC)

@@ -7,13 +7,14 @@ from pathlib import Path
 
 import pytest
 
+from postroom._internal.durations import duration
 from postroom.brokers.sqlite import EmbeddedBroker
 from postroom.cli.views.template import template
 from postroom.drivers import broker_of, store_of
 from postroom.errors import SettingsError
 from postroom.relay import RelayOptions
 from postroom.route import Route
-from postroom.settings import Retention, Settings, duration
+from postroom.settings import Retention, Settings
 from postroom.stores.sqlite import SqliteStore
 from tests.support.settings_file import HUSH, load, refusal
 

@@ -9,9 +9,10 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from postroom._internal.clock import LONGEST
+from postroom._internal.redact import redacted
 from postroom.errors import SettingsError
 from postroom.retry import Backoff
-from postroom.settings import Retention, Settings, redacted
+from postroom.settings import Retention, Settings
 from tests.support.settings_file import HUSH, load, refusal
 
 

@@ -18,7 +18,8 @@ from typing import ParamSpec, TypeVar
 
 from postroom._derived_ids import MOVED_FROM, REPROCESS, DerivedIds, current_ids
 from postroom._internal.combinations import warn_once
-from postroom.errors import InvalidMessage, printable
+from postroom._printable import printable
+from postroom.errors import InvalidMessage
 from postroom.message import REPLAY, Message, is_sensitive
 
 _P = ParamSpec("_P")

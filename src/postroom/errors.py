@@ -36,6 +36,8 @@ PostroomError
 
 from collections.abc import Sequence
 
+from postroom._printable import printable
+
 
 class PostroomError(Exception):
     """The base class of Postroom's errors."""
@@ -44,26 +46,6 @@ class PostroomError(Exception):
     def reason(self) -> str:
         """The message alone, in a form that any database can store."""
         return printable(str(self))
-
-
-def encodable(text: str) -> str:
-    """Escape NUL and lone surrogates, which databases and HTTP responses refuse."""
-    return text.replace("\0", "\\x00").encode("utf-8", "backslashreplace").decode("utf-8")
-
-
-def printable(text: str) -> str:
-    """Return the text in a form that any database or log accepts.
-
-    NUL and lone surrogates become backslash escapes, and very long texts are truncated, so that
-    recording an error never fails because of its text.
-    """
-    safe = encodable(text)
-    if len(safe) <= _LONGEST_REASON:
-        return safe
-    return f"{safe[:_LONGEST_REASON]}… ({len(safe)} characters)"
-
-
-_LONGEST_REASON = 4000
 
 
 class PutRefused(PostroomError):

@@ -23,9 +23,16 @@ from postroom._internal.combinations import warn_once
 from postroom.abilities.external import Replicating, check_message, unsupported
 from postroom.broker import check_broker_fields
 from postroom.chain import chained, headers_size, type_of_cause
-from postroom.codecs import PutOptions, check, check_moment, encode_to
-from postroom.codecs.encoding import UNIQUE_NEEDS_PUT, from_prebuilt, is_sensitive_event, may_block
+from postroom.codecs.encoding import (
+    UNIQUE_NEEDS_PUT,
+    PutOptions,
+    encode_to,
+    from_prebuilt,
+    is_sensitive_event,
+    may_block,
+)
 from postroom.codecs.unique import Unique, pop_unique
+from postroom.codecs.validation import check, check_moment
 from postroom.connections import (
     AsyncConnection,
     SyncConnection,

@@ -14,7 +14,7 @@ from urllib.parse import quote, unquote
 
 from postroom._internal.arguments import check_fields
 from postroom._internal.clock import check_span
-from postroom._internal.durations import DEFAULT_LIMIT, Duration, convert_durations, duration
+from postroom._internal.durations import DEFAULT_LIMIT, Duration, convert_durations
 from postroom._internal.endpoint import Endpoint
 from postroom._internal.redact import redacted
 from postroom._internal.settings_reader import (
@@ -47,9 +47,6 @@ __all__ = [
     "LogOptions",
     "Retention",
     "Settings",
-    "duration",
-    "redacted",
-    "suggestion",
 ]
 
 FILE = "postroom.toml"

@@ -4,9 +4,9 @@ from dataclasses import replace
 
 import pytest
 
+from postroom._internal.durations import duration
 from postroom.message import Message
 from postroom.outcome import Dead, Retry
-from postroom.settings import duration
 from postroom.store import Kept
 
 PASTED = [str.upper, "{} ".format, "{}\r".format, '"{}",'.format, lambda one: one.replace("-", "")]

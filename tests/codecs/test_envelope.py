@@ -7,7 +7,8 @@ import pytest
 
 from postroom.brokers.kafka import mapping as kafka
 from postroom.brokers.nats import mapping as nats
-from postroom.codecs import ENVELOPE, flaw, received
+from postroom.codecs import received
+from postroom.codecs.envelope import ENVELOPE, flaw
 from postroom.message import Message
 
 EVENT = {

@@ -10,7 +10,8 @@ import pydantic
 import pytest
 
 from postroom import Message
-from postroom.codecs import ENVELOPE, decode, received
+from postroom.codecs import decode, received
+from postroom.codecs.envelope import ENVELOPE
 from postroom.consumer.handlers import Handlers
 from postroom.errors import Undecodable, UnknownType
 

@@ -10,7 +10,8 @@ import pydantic
 import pytest
 
 from postroom import Message, message, upcast
-from postroom.codecs import check, decode, encode
+from postroom.codecs import decode, encode
+from postroom.codecs.validation import check
 from postroom.errors import InvalidMessage, SettingsError, Undecodable, UnknownType
 from postroom.message import message_type
 

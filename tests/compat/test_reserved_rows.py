@@ -74,7 +74,7 @@ async def check_reports(store, begin):
     timeline = await operations.timeline(message("handled").id)
     assert reserved_rows.NOTE in str(plain(timeline))
     (relay,) = (await store.stats()).relays
-    assert (relay.name, relay.obeys_pauses) == ("mailer", True)
+    assert relay.name == "mailer"
 
 
 async def check_prune_cutoffs(store, begin):

@@ -8,11 +8,11 @@ import sqlalchemy as sa
 from pymssql import _mssql
 
 from postroom import Inbox, Message, SyncOutbox
-from postroom.connections import conflict, mssql, mssql_errors, outage, require_transaction, run
+from postroom.connections import mssql, mssql_errors, require_transaction, run
 from postroom.connections.at_once import at_once
 from postroom.connections.commit_guard import guard_transaction
 from postroom.connections.detect import client_name
-from postroom.connections.outages import disk_full, wrong_server
+from postroom.connections.outages import conflict, disk_full, outage, wrong_server
 from postroom.connections.redaction import error_text
 from postroom.connections.sqlstates import is_transient
 from postroom.connections.transaction import join

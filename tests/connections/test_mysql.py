@@ -12,9 +12,9 @@ import pytest
 import sqlalchemy as sa
 
 from postroom import Inbox, Message, Outbox, SyncOutbox
-from postroom.connections import conflict, mysql_transactions, outage
+from postroom.connections import mysql_transactions
 from postroom.connections.at_once import Awaited
-from postroom.connections.outages import code_of, disk_full, wrong_server
+from postroom.connections.outages import code_of, conflict, disk_full, outage, wrong_server
 from postroom.connections.redaction import error_text
 from postroom.connections.sqlstates import is_transient
 from postroom.errors import NoTransaction, PutRefused, SettingsError

@@ -13,8 +13,8 @@ import sqlalchemy as sa
 from sqlalchemy.ext.asyncio import create_async_engine
 from sqlalchemy.orm import Session
 
-from postroom.connections import aiosqlite_transactions, outage, sqlite3_transactions
-from postroom.connections.outages import disk_full
+from postroom.connections import aiosqlite_transactions, sqlite3_transactions
+from postroom.connections.outages import disk_full, outage
 from postroom.errors import InvalidMessage, StoreUnavailable
 from postroom.stores.sqlite.errors import translate
 

@@ -19,11 +19,10 @@ from sqlalchemy.ext.asyncio import create_async_engine
 
 from postroom.connections import (
     asyncpg_transactions,
-    conflict,
-    outage,
     psycopg_transactions,
     require_transaction_async,
 )
+from postroom.connections.outages import conflict, outage
 from postroom.errors import NoTransaction, StoreUnavailable
 from postroom.lab.servers.postgresql import free_port
 from postroom.lab.servers.proxy import Proxy

@@ -11,7 +11,8 @@ import asyncpg
 import pytest
 
 from postroom import Inbox, events
-from postroom.connections import conflict, run, run_async
+from postroom.connections import run, run_async
+from postroom.connections.outages import conflict
 from postroom.errors import NoTransaction
 from postroom.statement import Statement
 from tests.consumer.conftest import OrderPlaced, _message

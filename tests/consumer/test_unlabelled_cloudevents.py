@@ -11,7 +11,8 @@ from postroom.broker import Sample
 from postroom.brokers.kafka import mapping as kafka
 from postroom.brokers.nats import mapping as nats
 from postroom.brokers.redis import mapping as redis
-from postroom.codecs import ENVELOPE, decode, received
+from postroom.codecs import decode, received
+from postroom.codecs.envelope import ENVELOPE
 from postroom.connections import run, sqlite3_transactions
 from postroom.consumer.receiving.identifier import Identifier
 from postroom.consumer.receiving.identity import UNIDENTIFIED, identity_error

@@ -13,7 +13,7 @@ import postroom
 from postroom._internal.settings_reader import dotted_keys
 from postroom.cli.exit_codes import MEANINGS
 from postroom.cli.main import app
-from postroom.codecs import PutOptions
+from postroom.codecs.encoding import PutOptions
 from postroom.drivers import _BROKERS
 from postroom.settings import Settings, _table
 

@@ -10,7 +10,8 @@ from contextlib import suppress
 from dataclasses import dataclass, field
 from datetime import datetime
 
-from postroom.codecs import decode, flaw, received
+from postroom.codecs import decode, received
+from postroom.codecs.envelope import flaw
 from postroom.codecs.foreign import envelope_types
 from postroom.errors import Undecodable
 from postroom.message import Message

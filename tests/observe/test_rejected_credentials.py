@@ -8,7 +8,7 @@ import asyncpg
 import pytest
 
 from postroom import Settings, events
-from postroom.connections import outage
+from postroom.connections.outages import outage
 from postroom.observe.health import Health
 from postroom.outboxes import Outboxes
 from postroom.testing.clock import ManualClock

@@ -10,7 +10,8 @@ from hypothesis import assume, given
 from hypothesis import strategies as st
 
 from postroom._cloudevents import OURS, Binding, event_of, understood
-from postroom.codecs import ENVELOPE, flaw, received
+from postroom.codecs import received
+from postroom.codecs.envelope import ENVELOPE, flaw
 from postroom.message import Message, new_id
 
 TEXT = st.text(max_size=20)

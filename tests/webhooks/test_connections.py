@@ -12,7 +12,8 @@ import pytest
 from postroom import Query, RetryAfter, State
 from postroom.errors import SettingsError
 from postroom.testing.harness import Harness
-from postroom.webhooks import Endpoint, WebhookFailed, WebhookSender
+from postroom.webhooks import Endpoint, WebhookSender
+from postroom.webhooks.errors import WebhookFailed
 from tests.consumer.conftest import SHORT
 from tests.support.certificates import certificates
 from tests.support.waiting import until

@@ -17,7 +17,8 @@ from postroom.errors import HandlerTimeout, InvalidMessage, SettingsError
 from postroom.operations import Operations
 from postroom.outcome import Dead
 from postroom.testing.clock import ManualClock
-from postroom.webhooks import Endpoint, WebhookFailed, WebhookSender
+from postroom.webhooks import Endpoint, WebhookSender
+from postroom.webhooks.errors import WebhookFailed
 from tests.consumer.conftest import SHORT
 from tests.support.waiting import until
 from tests.support.webhooks import NEW, OLD, PUBLIC, deliver, endpoint, running, send, sender

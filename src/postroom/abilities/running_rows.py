@@ -3,10 +3,11 @@
 from collections.abc import Iterable
 from dataclasses import replace
 
+from postroom._printable import printable
 from postroom.abilities.optional import Abilities
 from postroom.abilities.reserved_rows import AWAITS_PEER
 from postroom.abilities.workers import running_in
-from postroom.errors import InvalidOperation, printable
+from postroom.errors import InvalidOperation
 from postroom.message import Entry, State
 from postroom.store import Query, Store, inbox_route
 

@@ -21,7 +21,7 @@ from postroom._internal.arguments import check_arguments
 from postroom._internal.lazy import delaying_forks
 from postroom._internal.tasks import in_background, unless_stopped
 from postroom.broker import Broker
-from postroom.codecs import PutOptions
+from postroom.codecs.encoding import PutOptions
 from postroom.connections import (
     AsyncSqlalchemySession,
     AwaitedConnection,

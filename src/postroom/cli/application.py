@@ -9,7 +9,7 @@ from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
-from postroom._internal.settings_reader import decoded
+from postroom._internal.settings_reader import decoded, suggestion
 from postroom.app import Postroom, applications, driver_url
 from postroom.app.wiring import resources_of
 from postroom.cli.exit_codes import InvalidUsage
@@ -22,7 +22,7 @@ from postroom.observe.logs import LogObserver
 from postroom.operations.members import AnyApp, AnyConsumer
 from postroom.outboxes import Outboxes
 from postroom.outboxes.discovery import Discoverer
-from postroom.settings import DEFAULT_OUTBOX, FILE, PREFIX, Settings, check_outbox_name, suggestion
+from postroom.settings import DEFAULT_OUTBOX, FILE, PREFIX, Settings, check_outbox_name
 
 _LISTED = 20
 

@@ -8,12 +8,12 @@ from typing import Annotated
 
 import typer
 
+from postroom._internal.durations import duration
 from postroom._internal.store_clock import StoreClock
 from postroom.cli.exit_codes import InvalidUsage
 from postroom.cli.output import format_time
 from postroom.operations import Selection
 from postroom.operations.times import parse_time
-from postroom.settings import duration
 from postroom.store import Store
 
 _MAX_LIMIT = 2**31 - 1

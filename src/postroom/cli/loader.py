@@ -9,9 +9,9 @@ from typing import Annotated, Any
 
 import typer
 
+from postroom._internal.settings_reader import suggestion
 from postroom.cli.exit_codes import CommandFailed, InvalidUsage
 from postroom.operations.members import AnyApp, AnyConsumer
-from postroom.settings import suggestion
 
 IMPORT_CONSUMERS = "import their modules in the module that --app names"
 _CONSUMER_FORM = "give MODULE:CONSUMER as in an import: shop.shipping:consumer for shop/shipping.py"

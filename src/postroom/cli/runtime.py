@@ -28,6 +28,7 @@ from typing import Annotated, TypeVar
 import typer
 
 from postroom._internal.clock import aligned
+from postroom._internal.settings_reader import suggestion
 from postroom._internal.tasks import in_background, unless_stopped
 from postroom.app import Postroom
 from postroom.app.wiring import application_on, resources_of, runner_of
@@ -56,7 +57,7 @@ from postroom.outboxes.outboxes import sample_of
 from postroom.process import signals
 from postroom.process.loops import LoopFactory, for_databases
 from postroom.route import DEFAULT_BROKER
-from postroom.settings import Settings, suggestion
+from postroom.settings import Settings
 from postroom.store import Store
 
 T = TypeVar("T")

@@ -19,10 +19,10 @@ import msgspec
 from msgspec import inspect as types
 
 from postroom._internal.combinations import warn_once
+from postroom._printable import printable
 from postroom.codecs.errors import JSON_ERRORS
 from postroom.codecs.foreign import ROUNDS_UP, field_types
 from postroom.codecs.serializers import codec_of, is_model, models_in, read_part, reader
-from postroom.errors import printable
 from postroom.route import type_title
 
 _INTEGER = re.compile(r"(-?(?:0|[1-9][0-9]*))(?:\.0+)?")

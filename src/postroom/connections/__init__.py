@@ -27,7 +27,6 @@ if TYPE_CHECKING:
     from postroom.connections.conflicts import persistently, persistently_async
     from postroom.connections.django import django_transactions
     from postroom.connections.mysql_pool import mysql_transactions
-    from postroom.connections.outages import conflict, outage
     from postroom.connections.psycopg import psycopg_transactions
     from postroom.connections.psycopg2 import psycopg2_transactions
     from postroom.connections.sqlite import sqlite3_transactions
@@ -37,10 +36,8 @@ else:
         {
             "aiosqlite_transactions": "aiosqlite",
             "asyncpg_transactions": "asyncpg",
-            "conflict": "outages",
             "django_transactions": "django",
             "mysql_transactions": "mysql_pool",
-            "outage": "outages",
             "persistently": "conflicts",
             "persistently_async": "conflicts",
             "psycopg2_transactions": "psycopg2",
@@ -54,16 +51,12 @@ __all__ = [
     "SyncConnection",
     "aiosqlite_transactions",
     "asyncpg_transactions",
-    "conflict",
     "django_transactions",
     "mysql_transactions",
-    "outage",
     "persistently",
     "persistently_async",
     "psycopg2_transactions",
     "psycopg_transactions",
-    "require_transaction",
-    "require_transaction_async",
     "run",
     "run_async",
     "sqlite3_transactions",

@@ -9,8 +9,7 @@ from typing import TYPE_CHECKING, Any, Generic, NoReturn, TypeVar, Unpack
 
 from postroom._derived_ids import MOVED_FROM
 from postroom.chain import OUTBOX
-from postroom.codecs import PutOptions
-from postroom.codecs.encoding import may_block
+from postroom.codecs.encoding import PutOptions, may_block
 from postroom.connections import AsyncConnection, SyncConnection
 from postroom.connections.await_check import AwaitCheck, must_await
 from postroom.connections.call_scope import CallScope

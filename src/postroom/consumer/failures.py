@@ -13,10 +13,10 @@ from typing import Literal
 
 from postroom._internal.redact import without_credentials
 from postroom._internal.sensitive_errors import has_hidden_text, hide_text
+from postroom._printable import printable
 from postroom.abilities.reserved_rows import CANCELLED_BY, LEASE_LOST
-from postroom.connections import outage
 from postroom.connections.commit_guard import SAVEPOINT_HINT, EndedByHandler, needs_savepoint_hint
-from postroom.connections.outages import caused_by_setup
+from postroom.connections.outages import caused_by_setup, outage
 from postroom.connections.protocols import BEGIN_HINT
 from postroom.connections.redaction import error_text
 from postroom.consumer.handlers import Handlers
@@ -33,7 +33,6 @@ from postroom.errors import (
     SettingsError,
     Undecodable,
     UnknownType,
-    printable,
 )
 from postroom.events import DeadLettered, HandlerFailed, Skipped, SkipReason, Stored, Warned
 from postroom.message import Message, is_sensitive

@@ -23,6 +23,7 @@ from zlib import crc32
 from postroom._internal.clock import aligned
 from postroom._internal.redact import without_credentials
 from postroom._internal.tasks import timeout_after
+from postroom._printable import printable
 from postroom.abilities.skip_advice import ENOUGH, Advice, skip_advice
 from postroom.abilities.type_history import type_histories
 from postroom.abilities.workers import (
@@ -37,7 +38,7 @@ from postroom.consumer.attempts.request import Attempt
 from postroom.consumer.attempts.shared import SharedParts
 from postroom.consumer.attempts.stats import moments
 from postroom.consumer.failures import CancelledByRequest, reason_of, warning
-from postroom.errors import StoreUnavailable, printable
+from postroom.errors import StoreUnavailable
 from postroom.store import Store
 
 _WorkerState = Literal["running", "stopping", "stopped"]

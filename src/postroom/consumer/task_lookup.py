@@ -19,9 +19,9 @@ import re
 from collections.abc import Collection, Iterable
 
 from postroom._internal.combinations import warn_once
+from postroom._printable import printable
 from postroom.abilities.tasks import TICK
 from postroom.consumer.task_rules import HOOK_SUFFIX, MODULE, TaskRules
-from postroom.errors import printable
 from postroom.message import Message
 
 failed_apps: set[str] = set()

@@ -14,10 +14,10 @@ from postroom._internal.arguments import check_fields
 from postroom._internal.cache import BoundedCache
 from postroom._internal.clock import check_span
 from postroom._internal.durations import convert_durations
+from postroom._printable import printable
 from postroom.abilities.reserved_rows import AWAITS_VERSION
 from postroom.connections.transaction import JoinedTransaction
 from postroom.consumer.registration import DEFAULT_VERSION
-from postroom.errors import printable
 from postroom.message import Message
 from postroom.outcome import Retry
 from postroom.store import Writer

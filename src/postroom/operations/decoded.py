@@ -5,12 +5,13 @@ from dataclasses import replace
 from typing import Any
 
 from postroom._internal.redact import redacted
+from postroom._printable import printable
 from postroom.codecs.blocking import in_thread
 from postroom.codecs.custom import decode_payload
 from postroom.codecs.protobuf import loaded_class
 from postroom.codecs.serializers import codec_of, to_readable_json
 from postroom.consumer import Consumer
-from postroom.errors import CodecUnavailable, printable
+from postroom.errors import CodecUnavailable
 from postroom.message import Codec, Message, declared_types, message_type
 from postroom.operations.payloads import Payload
 

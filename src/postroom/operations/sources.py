@@ -7,6 +7,7 @@ from typing import Self, TypeVar
 
 from postroom._internal.arguments import check_arguments
 from postroom._internal.redact import redacted
+from postroom._internal.settings_reader import suggestion
 from postroom.abilities.optional import Abilities
 from postroom.app import Postroom
 from postroom.app.wiring import resources_of, runner_of
@@ -28,7 +29,6 @@ from postroom.message import State
 from postroom.operations.groups import consumer_of_group, introduce, own_queues
 from postroom.operations.notices import Notice, broker_title, has_outage
 from postroom.operations.selection import known_consumers
-from postroom.settings import suggestion
 from postroom.store import Query, Store, inbox_route
 
 T = TypeVar("T")

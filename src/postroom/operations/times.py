@@ -3,10 +3,9 @@
 import re
 from datetime import UTC, datetime
 
-from postroom._internal.durations import ExplainedError
+from postroom._internal.durations import ExplainedError, duration
 from postroom._internal.store_clock import store_now
 from postroom.errors import InvalidOperation
-from postroom.settings import duration
 
 
 def parse_time(text: str, name: str) -> datetime:

@@ -9,7 +9,8 @@ from contextlib import suppress
 
 from postroom._internal.redact import redacted
 from postroom._internal.tasks import timeout_after
-from postroom.errors import PostroomError, SettingsError, printable
+from postroom._printable import printable
+from postroom.errors import PostroomError, SettingsError
 from postroom.process.daemon_threads import DaemonThreads
 
 Discover = Callable[[], Mapping[str, str] | Awaitable[Mapping[str, str]]]

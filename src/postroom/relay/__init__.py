@@ -6,19 +6,17 @@ from postroom._internal.lazy import lazy_exports
 from postroom.relay.options import RelayOptions
 
 if TYPE_CHECKING:
-    from postroom.relay.publisher import Answer, Carrier, RelayBroker
+    from postroom.relay.publisher import RelayBroker
     from postroom.relay.relay import Relay
     from postroom.relay.results import Step
 else:
     __getattr__, __dir__ = lazy_exports(
         __name__,
         {
-            "Answer": "publisher",
-            "Carrier": "publisher",
             "Relay": "relay",
             "RelayBroker": "publisher",
             "Step": "results",
         },
     )
 
-__all__ = ["Answer", "Carrier", "Relay", "RelayBroker", "RelayOptions", "Step"]
+__all__ = ["Relay", "RelayBroker", "RelayOptions", "Step"]

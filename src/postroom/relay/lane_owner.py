@@ -12,8 +12,9 @@ from postroom import events
 from postroom._internal.clock import Clock, SystemClock
 from postroom._internal.tasks import cancel_until_done, task_group, timeout_after
 from postroom._observers import Observers
+from postroom._printable import printable
 from postroom.chain import outside_chain_block
-from postroom.errors import PostroomError, StoreError, printable
+from postroom.errors import PostroomError, StoreError
 from postroom.events import Observer
 from postroom.relay.intervals import Intervals
 from postroom.relay.leases import LaneLeases

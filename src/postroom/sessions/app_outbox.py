@@ -11,8 +11,7 @@ from sqlalchemy import Connection, event
 from sqlalchemy.ext.asyncio import AsyncSession, async_scoped_session
 from sqlalchemy.orm import Session, SessionTransaction
 
-from postroom.codecs import PutOptions
-from postroom.codecs.encoding import may_block
+from postroom.codecs.encoding import PutOptions, may_block
 from postroom.connections import require_transaction
 from postroom.connections.captures import SERVICE_COMMITS
 from postroom.connections.late_puts import LastCommit, last_commit

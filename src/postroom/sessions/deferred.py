@@ -9,8 +9,8 @@ from typing import Any, NoReturn
 from sqlalchemy.orm import SessionTransaction
 from sqlalchemy.util.concurrency import await_only, in_greenlet
 
-from postroom.codecs import PutOptions
 from postroom.codecs.blocking import in_thread
+from postroom.codecs.encoding import PutOptions
 from postroom.codecs.unique import pop_unique
 from postroom.message import Message
 from postroom.outbox import QueuedMessages, SyncOutbox, prepare_put

@@ -19,8 +19,7 @@ from sqlalchemy.orm import Session, SessionTransaction, scoped_session
 from postroom._derived_ids import require_single_cause
 from postroom._internal.combinations import warn_once
 from postroom.chain import keeping_chain_headers, only_common_headers
-from postroom.codecs import PutOptions
-from postroom.codecs.encoding import may_block
+from postroom.codecs.encoding import PutOptions, may_block
 from postroom.codecs.unique import Unique, options_of
 from postroom.connections import require_transaction
 from postroom.connections.await_check import must_await

@@ -7,7 +7,7 @@ from datetime import datetime
 from typing import Unpack
 
 from postroom._internal.clock import Clock
-from postroom.codecs import PutOptions
+from postroom.codecs.encoding import PutOptions
 from postroom.connections.await_check import must_await
 from postroom.message import Limits, Message
 from postroom.outbox import SyncOutbox

@@ -7,9 +7,10 @@ import traceback
 from collections.abc import Sequence
 
 from postroom._internal.redact import redacted
+from postroom._printable import printable
 from postroom.chain import CORRELATION
 from postroom.connections.redaction import error_text, redact_error
-from postroom.errors import Undecodable, UnknownType, printable
+from postroom.errors import Undecodable, UnknownType
 from postroom.message import Message
 
 Attributes = dict[str, str | int]

@@ -10,6 +10,7 @@ from importlib.metadata import version
 from opentelemetry import trace
 from opentelemetry.trace import Link, Span, SpanKind, get_current_span, set_span_in_context
 
+from postroom._printable import printable
 from postroom.chain import (
     TRACEPARENT,
     TraceHeaders,
@@ -19,7 +20,7 @@ from postroom.chain import (
     trace_of_cause,
     with_trace,
 )
-from postroom.errors import NotAttempted, printable
+from postroom.errors import NotAttempted
 from postroom.message import Entry, Message
 from postroom.tracing import attributes, spans
 from postroom.tracing.attributes import Attributes

@@ -22,6 +22,7 @@ from postroom._internal.cache import BoundedCache
 from postroom._internal.combinations import warn_once
 from postroom._internal.endpoint import Endpoint
 from postroom._internal.patterns import matches_glob
+from postroom._internal.settings_reader import suggestion
 from postroom.app.host import Host, require_sync_put
 from postroom.codecs import encode
 from postroom.codecs.stable_content import with_sorted_sets
@@ -31,7 +32,6 @@ from postroom.errors import InvalidMessage, SettingsError
 from postroom.message import SENSITIVE, Message, is_sensitive
 from postroom.retry import RetryPolicy
 from postroom.route import local_type
-from postroom.settings import suggestion
 from postroom.webhooks.addresses import AddressGuard, Resolver, resolve
 from postroom.webhooks.errors import EndpointGone, WebhookFailed
 from postroom.webhooks.retries import RetriesEndedError, failure_of

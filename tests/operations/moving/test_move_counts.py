@@ -9,6 +9,7 @@ from datetime import UTC, datetime, timedelta
 import pytest
 
 from postroom import Message
+from postroom.app.wiring import resources_of
 from postroom.brokers.rabbitmq.admin import Admin
 from postroom.brokers.rabbitmq.layouts import Layouts
 from postroom.brokers.sqs import broker as sqs
@@ -56,7 +57,7 @@ async def finish(shop, code=RENAMED):
 
 async def old_queues(shop):
     async with shop.deployed() as app:
-        app.know(["billing"])
+        resources_of(app).know(["billing"])
         return await group_queues(app.broker, "billing")
 
 

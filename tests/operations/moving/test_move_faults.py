@@ -16,6 +16,7 @@ from functools import partial
 
 import pytest
 
+from postroom.app.wiring import resources_of
 from postroom.operations import Operations
 from postroom.operations.changes.drain import group_queues
 from tests.operations.moving.shop import ACTOR, Shop, run_old, shorten_count_lag
@@ -139,6 +140,6 @@ async def test_a_rename_or_merge_loses_and_repeats_nothing(shop, seed, record_pr
         await shop.finish(app, "placed paid")
         if app.broker.features.count_lag:
             await Operations(app).retire("billing").apply(actor=ACTOR)
-        app.know([shop.name("billing")])
+        resources_of(app).know([shop.name("billing")])
         assert await group_queues(app.broker, shop.name("billing")) == []
         assert await shop.stored(app, "billing") == []

@@ -8,6 +8,7 @@ from typing import Any
 
 from postroom._internal.clock import LONGEST, nearest_moment
 from postroom._internal.tasks import wait_at_most
+from postroom._printable import printable
 from postroom.broker import Source
 from postroom.brokers.kafka.mapping import (
     message_of,
@@ -18,7 +19,7 @@ from postroom.brokers.kafka.mapping import (
 from postroom.brokers.kafka.partition import Partition, Received
 from postroom.brokers.kafka.poller import PartitionKey, Poller
 from postroom.brokers.kafka.topics import Topic
-from postroom.errors import BrokerUnavailable, DeliveryLost, printable
+from postroom.errors import BrokerUnavailable, DeliveryLost
 from postroom.message import Message
 
 _JOIN_TIMEOUT = 3.0

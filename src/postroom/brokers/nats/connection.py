@@ -19,12 +19,13 @@ from postroom._internal.clock import check_span
 from postroom._internal.credentials import REFUSED
 from postroom._internal.redact import redacted
 from postroom._internal.tasks import timeout_after
+from postroom._printable import printable
 from postroom.brokers.client import check_connect_timeout, check_version, respond_within
 from postroom.brokers.nats.mapping import EncodedMessage, is_subject
 from postroom.brokers.nats.transport import NO_TLS, RawClient, RawMessage, SocketTransport
 from postroom.brokers.nats.url import NatsUrl
 from postroom.brokers.tls import Tls
-from postroom.errors import BrokerUnavailable, PostroomError, printable
+from postroom.errors import BrokerUnavailable, PostroomError
 
 NO_RESPONDERS = 503
 _DENIED = re.compile(r'permissions violation for (publish|subscription) to "([^"]*)"')

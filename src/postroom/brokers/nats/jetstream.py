@@ -6,12 +6,13 @@ from collections.abc import Mapping, Sequence
 from datetime import UTC, datetime
 from typing import Any, NamedTuple
 
+from postroom._printable import printable
 from postroom.broker import APPLY
 from postroom.brokers.client import StorageFull
 from postroom.brokers.nats.connection import Connection, NoResponders
 from postroom.brokers.nats.mapping import encode_raw, to_subject
 from postroom.brokers.nats.publisher import PubAckParser
-from postroom.errors import BrokerUnavailable, SettingsError, TopologyMissing, printable
+from postroom.errors import BrokerUnavailable, SettingsError, TopologyMissing
 
 NO_STREAM, NO_CONSUMER, NO_MESSAGE = 10059, 10014, 10037
 _DELETE_FAILED = 10057

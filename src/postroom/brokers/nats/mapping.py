@@ -33,7 +33,8 @@ from postroom.brokers.nats.headers import (
     unquoted,
     user_line,
 )
-from postroom.codecs import ENVELOPE, received
+from postroom.codecs import received
+from postroom.codecs.envelope import ENVELOPE
 from postroom.codecs.validation import RESERVED
 from postroom.errors import RefusedForGood
 from postroom.message import FIELDS, NO_HEADERS, REPLAY, Message

@@ -7,6 +7,7 @@ from collections import deque
 from collections.abc import Awaitable, Callable, Sequence
 
 from postroom._internal.tasks import timeout_at
+from postroom._printable import printable
 from postroom.brokers.nats.connection import NO_RESPONDERS, Closed, Connection
 from postroom.brokers.nats.mapping import EncodedMessage
 from postroom.brokers.nats.transport import RawMessage
@@ -18,7 +19,6 @@ from postroom.errors import (
     OutcomeUnknown,
     RefusedForGood,
     RefusedForNow,
-    printable,
 )
 
 _END = -1

@@ -14,6 +14,7 @@ from uuid import uuid4
 from postroom._internal.clock import LONGEST, SystemClock, nearest_moment
 from postroom._internal.store_clock import store_now
 from postroom._internal.tasks import timeout_after
+from postroom._printable import printable
 from postroom.broker import APPLY
 from postroom.brokers.client import StorageFull
 from postroom.brokers.nats.client import Client
@@ -31,7 +32,7 @@ from postroom.brokers.nats.pull_requests import PullRequests
 from postroom.brokers.nats.topology import Names, check_consumer
 from postroom.brokers.nats.transport import RawMessage
 from postroom.brokers.subscription import BufferedSubscription
-from postroom.errors import BrokerUnavailable, DeliveryLost, TopologyMissing, printable
+from postroom.errors import BrokerUnavailable, DeliveryLost, TopologyMissing
 from postroom.message import Message
 
 _TIMEOUT = 5.0

@@ -15,6 +15,7 @@ from pamqp import commands
 from postroom._internal.clock import LONGEST, to_micros
 from postroom._internal.store_clock import store_now
 from postroom._internal.tasks import timeout_after, wait_at_most
+from postroom._printable import printable
 from postroom.brokers.rabbitmq import frames, mapping
 from postroom.brokers.rabbitmq.acks import AckBuffer
 from postroom.brokers.rabbitmq.channel import Channel, Closed, RawMessage
@@ -25,7 +26,7 @@ from postroom.brokers.rabbitmq.mapping import Copy
 from postroom.brokers.rabbitmq.redeliveries import OrderCheck, PrefetchRecord
 from postroom.brokers.rabbitmq.topology import MAX_DELAY, Names, delay_route
 from postroom.brokers.subscription import BufferedSubscription
-from postroom.errors import BrokerUnavailable, DeliveryLost, printable
+from postroom.errors import BrokerUnavailable, DeliveryLost
 from postroom.message import Message
 
 _log = logging.getLogger(__name__)

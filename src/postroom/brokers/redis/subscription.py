@@ -9,6 +9,7 @@ from typing import Any, Self
 from postroom._internal.clock import LONGEST, SystemClock, nearest_moment
 from postroom._internal.store_clock import store_now
 from postroom._internal.tasks import wait_at_most
+from postroom._printable import printable
 from postroom.broker import Gap
 from postroom.brokers.mapping import decode_text
 from postroom.brokers.redis import mapping
@@ -17,7 +18,7 @@ from postroom.brokers.redis.consumer import AckBatcher, Consumer, Entry, GroupMi
 from postroom.brokers.redis.gaps import GapWatch
 from postroom.brokers.redis.protocol import Reply
 from postroom.brokers.subscription import BufferedSubscription
-from postroom.errors import BrokerUnavailable, DeliveryLost, printable
+from postroom.errors import BrokerUnavailable, DeliveryLost
 from postroom.message import Message
 
 _BLOCK = 1.0

@@ -14,6 +14,7 @@ from uuid import uuid4
 from postroom._internal.clock import nearest_moment, to_micros
 from postroom._internal.store_clock import store_now
 from postroom._internal.tasks import for_each, to_its_end
+from postroom._printable import printable
 from postroom.broker import DeadLetter
 from postroom.brokers.client import hashed_position
 from postroom.brokers.mapping import parse_int64
@@ -22,7 +23,7 @@ from postroom.brokers.sqs.catalog import message_count
 from postroom.brokers.sqs.client import BATCH, Client, Fields
 from postroom.brokers.sqs.names import Source
 from postroom.brokers.sqs.receiver import Receipt, Receiver
-from postroom.errors import BrokerUnavailable, DeliveryLost, InvalidOperation, printable
+from postroom.errors import BrokerUnavailable, DeliveryLost, InvalidOperation
 from postroom.message import Message
 
 _MAX_REASON = 1000

@@ -8,7 +8,8 @@ from typing import Any
 from botocore import exceptions
 
 from postroom._internal.credentials import REFUSED
-from postroom.errors import BrokerUnavailable, ListingUnavailable, TopologyMissing, printable
+from postroom._printable import printable
+from postroom.errors import BrokerUnavailable, ListingUnavailable, TopologyMissing
 
 
 class NotFound(TopologyMissing):

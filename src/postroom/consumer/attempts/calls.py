@@ -27,6 +27,7 @@ from typing import Any, cast
 from postroom import events
 from postroom._internal.cache import BoundedCache
 from postroom._internal.combinations import warn_once
+from postroom._printable import printable
 from postroom.abilities.store_extensions import CallGroups
 from postroom.abilities.workers import RecordsWorkers
 from postroom.chain import caused_by, clear_chain_block
@@ -50,7 +51,7 @@ from postroom.consumer.transactions.database import checks_of
 from postroom.consumer.transactions.executor import Transaction
 from postroom.consumer.transactions.shared_steps import SharedStep
 from postroom.consumer.transactions.threads import ThreadJob, ThreadPool, Timeout
-from postroom.errors import StoreError, StoreUnavailable, printable
+from postroom.errors import StoreError, StoreUnavailable
 from postroom.message import Message
 from postroom.outbox import PreparedPut
 from postroom.process.frames import clear_locals

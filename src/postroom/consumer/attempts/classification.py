@@ -10,8 +10,8 @@ from contextlib import suppress
 
 from postroom._internal.cache import BoundedCache
 from postroom._internal.clock import Clock
+from postroom._printable import printable
 from postroom.abilities.reserved_rows import AWAITS_PEER
-from postroom.connections import outage
 from postroom.connections.commit_guard import EndedByHandler
 from postroom.connections.outages import (
     caused_by_data,
@@ -19,6 +19,7 @@ from postroom.connections.outages import (
     conflict,
     connection_lost,
     failed_statement,
+    outage,
     transaction_timed_out,
 )
 from postroom.consumer.attempts.admission import NOT_ADMITTED, NotAdmittedError
@@ -40,7 +41,7 @@ from postroom.consumer.result import AttemptOutcome, Failed, Locked, Unavailable
 from postroom.consumer.transactions.database import CLAIM_STATEMENTS
 from postroom.consumer.transactions.locks import LockTimeoutError
 from postroom.consumer.versions import VersionGapError
-from postroom.errors import CodecUnavailable, HandlerTimeout, SettingsError, printable
+from postroom.errors import CodecUnavailable, HandlerTimeout, SettingsError
 from postroom.message import Message
 from postroom.retry import RetryAfter
 from postroom.statement import Statement

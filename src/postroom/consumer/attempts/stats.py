@@ -10,13 +10,13 @@ from typing import Literal, NamedTuple
 from uuid import UUID
 
 from postroom._observers import Observers
+from postroom._printable import printable
 from postroom.abilities.workers import FinishedAttempt, HandlerStats, Worker, fingerprint
 from postroom.consumer.attempts.request import Attempt
 from postroom.consumer.attempts.skips import Skips
 from postroom.consumer.failures import CancelledByRequest
 from postroom.consumer.options import ConsumerOptions
 from postroom.consumer.result import Failed, Result
-from postroom.errors import printable
 from postroom.events import Noted
 from postroom.message import Message
 from postroom.retry import RetryAfter

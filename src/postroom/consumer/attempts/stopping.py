@@ -14,6 +14,7 @@ import time
 from collections.abc import Mapping
 from threading import Thread
 
+from postroom._printable import printable
 from postroom.abilities.workers import fingerprint
 from postroom.connections.interrupts import roll_back_own_transactions
 from postroom.connections.tracked_threads import (
@@ -37,7 +38,7 @@ from postroom.consumer.handler_functions import is_async
 from postroom.consumer.options import ConsumerOptions
 from postroom.consumer.result import Result
 from postroom.consumer.scope import ContextScope
-from postroom.errors import HandlerTimeout, printable
+from postroom.errors import HandlerTimeout
 from postroom.process import watchdog
 from postroom.process.handler_work import kill_with_descendants, work_of
 from postroom.process.replacement import (

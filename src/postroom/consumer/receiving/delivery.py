@@ -11,8 +11,9 @@ from typing import assert_never
 
 from postroom import events
 from postroom._internal.cache import BoundedCache
+from postroom._printable import printable
 from postroom.broker import Delivery, Source
-from postroom.connections import outage
+from postroom.connections.outages import outage
 from postroom.consumer.attempts.active import ActiveTasks
 from postroom.consumer.attempts.admission import NOT_ADMITTED, Admission
 from postroom.consumer.attempts.request import Attempt
@@ -59,7 +60,6 @@ from postroom.errors import (
     DeliveryLost,
     NoTransaction,
     StoreUnavailable,
-    printable,
 )
 from postroom.outcome import Dead, Retry
 from postroom.relay.plan import EXPIRED

@@ -3,7 +3,7 @@
 from dataclasses import replace
 
 from postroom.broker import Source
-from postroom.codecs import JSON
+from postroom.codecs.decoding import JSON
 from postroom.codecs.envelope import unlabelled_event
 from postroom.codecs.foreign import sender_id
 from postroom.consumer.options import ConsumerOptions

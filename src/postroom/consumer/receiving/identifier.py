@@ -11,9 +11,9 @@ from typing import Protocol, TypeVar, cast
 
 from postroom._internal.sensitive_errors import hide_text
 from postroom.broker import Delivery, Sample, Source
-from postroom.codecs import flaw
 from postroom.codecs.blocking import decode_in_thread, outage_in
 from postroom.codecs.decoding import Body
+from postroom.codecs.envelope import flaw
 from postroom.codecs.errors import JSON_ERRORS
 from postroom.codecs.foreign import SERVICE_ID, sender_id
 from postroom.codecs.serializers import reader

@@ -8,13 +8,14 @@ from datetime import timedelta
 from postroom._internal.cache import BoundedCache
 from postroom.broker import Delivery
 from postroom.chain import POSITION
-from postroom.codecs import (
+from postroom.codecs.validation import (
     MAX_CONTENT_TYPE_BYTES,
+    MAX_ID_BYTES,
     MAX_KEY_BYTES,
     MAX_TOPIC_BYTES,
     MAX_TYPE_BYTES,
+    fit_text,
 )
-from postroom.codecs.validation import MAX_ID_BYTES, fit_text
 from postroom.consumer.result import Action
 from postroom.errors import Undecodable
 from postroom.message import Message, with_identity

@@ -11,10 +11,11 @@ from typing import Any
 from uuid import UUID
 
 from postroom._internal.cache import BoundedCache
+from postroom._printable import printable
 from postroom.broker import Delivery, Source
-from postroom.codecs import flaw
 from postroom.codecs.custom import decode_key
 from postroom.codecs.decoding import TEXT_FIELDS, Body
+from postroom.codecs.envelope import flaw
 from postroom.codecs.foreign import envelope_types
 from postroom.codecs.keys import is_spelling_of, key_text
 from postroom.codecs.serializers import codec_of, field_value, has_default_value, wire_name
@@ -24,7 +25,7 @@ from postroom.consumer.options import ConsumerOptions
 from postroom.consumer.receiving.codec_choice import body_codec, key_codecs
 from postroom.consumer.receiving.identity import INT64_LIMIT, IdentifiedDelivery, UnidentifiedError
 from postroom.consumer.registration import DEFAULT_VERSION, Registration, without_internal_headers
-from postroom.errors import CodecUnavailable, UnknownType, printable
+from postroom.errors import CodecUnavailable, UnknownType
 from postroom.ids import FieldRule, Rule, every_delivery, native, own, position
 from postroom.message import (
     FIELDS,

@@ -23,12 +23,13 @@ from typing import cast
 
 from postroom._internal.cache import BoundedCache
 from postroom._internal.tasks import timeout_after, to_its_end
+from postroom._printable import printable
 from postroom.abilities.reserved_rows import AWAITS_KEY
 from postroom.abilities.workers import INTERRUPTED, HandOver, RecordsWorkers, running_in
 from postroom.consumer.attempts.shared import SharedParts
 from postroom.consumer.stored.outcomes import HANDLED
 from postroom.consumer.stored.read_ahead import ReadAhead, Row
-from postroom.errors import StoreError, printable
+from postroom.errors import StoreError
 from postroom.lane import Lane
 from postroom.message import Entry, State, is_sensitive
 from postroom.outcome import Outcome, Retry, Settled

@@ -6,10 +6,10 @@ from collections import Counter
 from collections.abc import Sequence
 from typing import NamedTuple
 
+from postroom._printable import printable
 from postroom.consumer.attempts.shared import SharedParts
 from postroom.consumer.failures import warning
 from postroom.consumer.stored.read_ahead import ReadAhead, Row
-from postroom.errors import printable
 from postroom.lane import LANES, Lane
 from postroom.message import Entry
 from postroom.relay import RelayOptions

@@ -10,8 +10,7 @@ from typing import TypeVar
 
 from postroom.abilities.reserved_rows import probe_id
 from postroom.abilities.store_extensions import CallGroups
-from postroom.connections import outage
-from postroom.connections.outages import caused_by_server
+from postroom.connections.outages import caused_by_server, outage
 from postroom.connections.transaction import JoinedTransaction
 from postroom.consumer.failures import inbox_error, reason_of
 from postroom.consumer.options import ConsumerOptions

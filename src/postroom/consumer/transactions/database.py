@@ -14,15 +14,17 @@ from postroom import events
 from postroom._derived_ids import RowCheck
 from postroom._internal.tasks import timeout_after
 from postroom._observers import Observers
+from postroom._printable import printable
 from postroom.abilities.failover import OtherServerError
 from postroom.abilities.reserved_rows import probe_id
-from postroom.connections import outage, persistently_async
+from postroom.connections import persistently_async
 from postroom.connections.interrupts import note_pool
 from postroom.connections.logins import explain_timeout
 from postroom.connections.outages import (
     caused_by_data,
     caused_by_server,
     failed_statement,
+    outage,
     wrong_server,
 )
 from postroom.consumer.failures import (
@@ -51,7 +53,7 @@ from postroom.consumer.transactions.executor import (
 )
 from postroom.consumer.transactions.locks import LockWaits
 from postroom.consumer.transactions.server_fence import ServerFence
-from postroom.errors import SettingsError, StoreError, StoreUnavailable, printable
+from postroom.errors import SettingsError, StoreError, StoreUnavailable
 from postroom.inbox import Inbox
 from postroom.lane import Lane
 from postroom.message import Message

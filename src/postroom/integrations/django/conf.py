@@ -12,11 +12,12 @@ from typing import Any
 from django.conf import settings as django_settings
 from django.db import DEFAULT_DB_ALIAS, connections
 
+from postroom._internal.settings_reader import suggestion
 from postroom.consumer.options import ConsumerArguments
 from postroom.errors import SettingsError
 from postroom.integrations.django.isolation import environment, in_test_run, isolated
 from postroom.integrations.django.store_url import store_url, with_backend_login
-from postroom.settings import PREFIX, Settings, resolve_sqlite_url, suggestion
+from postroom.settings import PREFIX, Settings, resolve_sqlite_url
 
 _DATABASES = 'POSTROOM["databases"]'
 _DJANGO_KEYS = {"databases", "consumers", "celery"}

@@ -4,7 +4,7 @@ from typing import TYPE_CHECKING
 
 from django.db import models
 
-from postroom.errors import printable
+from postroom._printable import printable
 
 if TYPE_CHECKING:
     from postroom.operations.dead.sources import DeadMessage

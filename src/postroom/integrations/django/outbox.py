@@ -9,7 +9,7 @@ from django.dispatch import receiver
 
 from postroom.app import Postroom
 from postroom.app.wiring import share_middleware
-from postroom.codecs import PutOptions
+from postroom.codecs.encoding import PutOptions
 from postroom.consumer.handlers import Middleware
 from postroom.errors import NoTransaction
 from postroom.integrations.django.conf import settings_of

@@ -13,9 +13,10 @@ from flask.cli import ScriptInfo
 from flask_sqlalchemy import SQLAlchemy
 
 from postroom._internal import shell
+from postroom._internal.settings_reader import suggestion
 from postroom.app import Postroom, require_unique_names
 from postroom.app.wiring import remove_consumers, share_middleware
-from postroom.codecs import PutOptions
+from postroom.codecs.encoding import PutOptions
 from postroom.connections import SqlalchemySession, SyncConnection
 from postroom.connections.late_puts import note_failure
 from postroom.consumer import Consumer
@@ -25,7 +26,7 @@ from postroom.drivers import open_store
 from postroom.errors import SettingsError
 from postroom.integrations.flask.scope import context_per_message, transactions
 from postroom.message import Message
-from postroom.settings import Settings, SettingsArguments, suggestion
+from postroom.settings import Settings, SettingsArguments
 from postroom.store import Store
 from postroom.tasks import DEFAULT_CONSUMER, DeclaresTasks
 

@@ -16,6 +16,7 @@ from typing import Literal, cast
 
 from postroom import ids
 from postroom._internal.arguments import check_arguments
+from postroom._printable import printable
 from postroom.abilities.reserved_rows import CANCELLED_BY, all_workers, digest_of
 from postroom.abilities.running_rows import is_handed_over
 from postroom.abilities.workers import RecordsWorkers, Worker, fingerprint
@@ -26,7 +27,6 @@ from postroom.errors import (
     SchemaMismatch,
     StoreError,
     StoreUnavailable,
-    printable,
 )
 from postroom.message import Entry, State, made_at
 from postroom.operations.changes.execute import announce, checked_actor, one_line

@@ -13,6 +13,7 @@ from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 from dataclasses import dataclass, field
 
 from postroom._internal.arguments import check_arguments
+from postroom._internal.settings_reader import suggestion
 from postroom.app import Postroom
 from postroom.errors import InvalidOperation
 from postroom.operations.changes.execute import checked_actor
@@ -21,7 +22,6 @@ from postroom.operations.changes.guard import enforce
 from postroom.operations.changes.model import ChangeResult, ReplayProgress
 from postroom.operations.selection import ALL, Selection, checked_limit
 from postroom.operations.sources import Sources
-from postroom.settings import suggestion
 from postroom.store import consumer_of
 
 

@@ -6,6 +6,7 @@ from dataclasses import dataclass, replace
 from datetime import UTC, datetime, timedelta
 from typing import cast
 
+from postroom._internal.settings_reader import suggestion
 from postroom.abilities.moving import ConsumerTables, consumer_tables
 from postroom.abilities.skip_advice import total_skips
 from postroom.abilities.type_history import type_histories
@@ -38,7 +39,6 @@ from postroom.operations.groups import queue_size
 from postroom.operations.notices import counted
 from postroom.operations.sources import Database, Sources
 from postroom.route import Routes, retyped, task_name, type_title
-from postroom.settings import suggestion
 from postroom.store import Pausable, Pause, Store, inbox_route
 
 Histories = Mapping[str, TypeHistory]

@@ -6,6 +6,7 @@ from typing import Literal
 
 from postroom._internal.arguments import check_arguments
 from postroom._internal.redact import redacted
+from postroom._internal.settings_reader import suggestion
 from postroom.checks.takeovers import START_ANEW, UNFINISHED, WAITS, consumer_detail
 from postroom.errors import ConsumerNotFound, InvalidOperation, StoreUnavailable
 from postroom.operations.changes.execute import announce, checked_actor, one_line
@@ -13,7 +14,6 @@ from postroom.operations.changes.schedules import cover_pause, find_schedule
 from postroom.operations.notices import Notice
 from postroom.operations.selection import live_relays
 from postroom.operations.sources import Database, Sources
-from postroom.settings import suggestion
 from postroom.store import (
     MAX_PAUSE_REASON,
     Pause,

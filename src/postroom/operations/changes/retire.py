@@ -9,6 +9,7 @@ from dataclasses import dataclass, replace
 from typing import cast
 
 from postroom._internal.clock import span
+from postroom._internal.settings_reader import suggestion
 from postroom.abilities.gap_log import CLEARED, GapLog, open_gaps, write_gap
 from postroom.abilities.moving import consumer_tables
 from postroom.abilities.tasks import ScheduleRecord
@@ -45,7 +46,6 @@ from postroom.operations.notices import counted
 from postroom.operations.selection import known_consumers
 from postroom.operations.sources import Database, Sources
 from postroom.route import task_name
-from postroom.settings import suggestion
 from postroom.store import consumer_of, inbox_route, periodic_task_of
 
 _IDS_PER_TRANSACTION = 5000

@@ -6,6 +6,7 @@ from datetime import datetime
 from typing import cast
 
 from postroom._internal.arguments import check_arguments
+from postroom._internal.settings_reader import suggestion
 from postroom.abilities.tasks import TICK, RunsTasks, ScheduleRecord
 from postroom.consumer.scheduler import pause_of
 from postroom.errors import InvalidOperation, SettingsError, StoreError, StoreUnavailable
@@ -15,7 +16,6 @@ from postroom.operations.notices import Notice
 from postroom.operations.sources import Database, Sources
 from postroom.route import local_type
 from postroom.schedule import Schedule
-from postroom.settings import suggestion
 from postroom.store import Kept, Pause, Query, inbox_route
 from postroom.stores.actions import audit_detail
 

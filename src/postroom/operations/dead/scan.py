@@ -7,6 +7,7 @@ from dataclasses import dataclass, replace
 from typing import Self
 
 from postroom._internal.arguments import check_fields
+from postroom._internal.settings_reader import suggestion
 from postroom.abilities.running_rows import are_running, is_handed_over, refusal, running_rows
 from postroom.broker import Keeper
 from postroom.errors import (
@@ -42,7 +43,6 @@ from postroom.operations.selection import (
 )
 from postroom.operations.sources import Sources
 from postroom.operations.task_types import with_task_type
-from postroom.settings import suggestion
 from postroom.store import consumer_of, inbox_route
 
 _CAUSE_ID = re.compile(rf"[0-9a-f]{{{ID_LENGTH}}}")

@@ -4,6 +4,7 @@ from collections.abc import Callable, Sequence
 from dataclasses import replace
 from datetime import datetime
 
+from postroom._internal.settings_reader import suggestion
 from postroom._internal.tasks import task_group
 from postroom.abilities.reconciling import Reconcilable, SentRow
 from postroom.consumer import Consumer
@@ -16,7 +17,6 @@ from postroom.operations.reconcile.account import Account
 from postroom.operations.reconcile.model import ConsumerBalance, Reconciliation
 from postroom.operations.selection import Selection, matching_sent, with_spellings
 from postroom.operations.sources import Sources, require_consumers, warn_of_sensitive
-from postroom.settings import suggestion
 
 _PAGE = 2000
 Progress = Callable[[int, float], object]

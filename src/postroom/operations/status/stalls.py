@@ -20,10 +20,11 @@ from datetime import datetime, timedelta
 from postroom._internal import shell
 from postroom._internal.clock import span
 from postroom._internal.tasks import timeout_after
+from postroom._printable import printable
 from postroom.abilities.lock_holders import FindsLockHolders, LockHolder, LockHolders
 from postroom.abilities.workers import Worker
 from postroom.broker import QueueStatus
-from postroom.errors import StoreError, printable
+from postroom.errors import StoreError
 from postroom.message import State
 from postroom.observe.stalls import WATCH
 from postroom.operations.groups import consumer_of_group

@@ -9,6 +9,7 @@ from dataclasses import dataclass, field, replace
 from datetime import datetime
 from functools import partial
 
+from postroom._printable import printable
 from postroom.abilities.browsing import Participants
 from postroom.abilities.optional import Abilities
 from postroom.abilities.reserved_rows import notes_id
@@ -18,7 +19,6 @@ from postroom.app import Postroom
 from postroom.broker import DeadLetter, DeadLetterLookup, Introduced, Keeper, QueueStatus
 from postroom.chain import CAUSATION, header_of
 from postroom.consumer import Consumer
-from postroom.errors import printable
 from postroom.lane import Pause
 from postroom.message import Entry, Message, State, made_at
 from postroom.operations.dead.sources import BrokerSource

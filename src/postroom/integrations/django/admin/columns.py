@@ -7,7 +7,7 @@ from django.utils.html import format_html
 from django.utils.text import Truncator
 
 from postroom._internal.redact import redacted
-from postroom.errors import encodable
+from postroom._printable import encodable
 from postroom.integrations.django.admin.text import place_of
 from postroom.integrations.django.models import DeadLetter
 from postroom.operations.decoded import PayloadDecoder

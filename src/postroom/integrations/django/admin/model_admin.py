@@ -18,13 +18,8 @@ from django.views.decorators.http import require_http_methods, require_POST, req
 
 from postroom._internal.clock import span
 from postroom._internal.redact import error_outline, redacted
-from postroom.errors import (
-    DuplicateRisk,
-    InvalidOperation,
-    OperationError,
-    PostroomError,
-    encodable,
-)
+from postroom._printable import encodable
+from postroom.errors import DuplicateRisk, InvalidOperation, OperationError, PostroomError
 from postroom.integrations.django.admin import queries
 from postroom.integrations.django.admin.changelist import DeadLetterList
 from postroom.integrations.django.admin.columns import Columns

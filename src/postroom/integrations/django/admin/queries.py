@@ -8,9 +8,10 @@ from typing import Literal, Self
 from django.contrib.admin.views.main import SEARCH_VAR
 from django.http import HttpRequest
 
+from postroom._printable import encodable
 from postroom.abilities.workers import Worker
 from postroom.app import Postroom
-from postroom.errors import AmbiguousPosition, ConsumerNotFound, MessageNotFound, encodable
+from postroom.errors import AmbiguousPosition, ConsumerNotFound, MessageNotFound
 from postroom.integrations.django.admin.references import Reference
 from postroom.operations import Notice, Operations, Selection
 from postroom.operations.changes.model import Preview

@@ -3,7 +3,8 @@
 import re
 
 from postroom._internal.redact import redacted
-from postroom.errors import PostroomError, encodable
+from postroom._printable import encodable
+from postroom.errors import PostroomError
 from postroom.store import consumer_of
 
 _INIT = re.compile(r"`postroom (?:--outbox (\S+) )?init`")
