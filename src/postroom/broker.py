@@ -484,6 +484,8 @@ class QueueStatus:
     ready_by_partition: Sequence[int] = field(default=(), compare=False, repr=False)
     """Set if no count includes what subscribers have prefetched. Each delivery then has its index
     in the attribute `counted_in`."""
+    overtaken_for: timedelta = field(default=timedelta(0), compare=False, repr=False)
+    """How long later messages are delivered before those that a killed subscriber has `out`."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

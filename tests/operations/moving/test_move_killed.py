@@ -29,6 +29,7 @@ pytestmark = pytest.mark.soak
 
 STEPS = {
     "_pause": Move,
+    "wait_for_redeliveries": BacklogMove,
     "bind_new": BacklogMove,
     "store_dead_letters": BacklogMove,
     "store_old": BacklogMove,
@@ -119,6 +120,34 @@ async def test_a_move_survives_a_kill_in_every_step(shop, change, request, tmp_p
             producer = await stack.enter_async_context(shop.deployed(billing="placed"))
             await stack.enter_async_context(shop.running(producer))
         await shop.finish(app, "placed paid", producer=producer)
+
+
+def die_with_deliveries(urls):
+    async def die(*_):
+        os.kill(os.getpid(), signal.SIGKILL)
+
+    SqlConsumerTables.store_messages = die
+    asyncio.run(move(Shop(*urls), None, "rename"))
+
+
+@on("sqlite-nats", "sqlite-redis")
+async def test_later_messages_do_not_overtake_those_that_a_killed_move_holds(shop):
+    shop.broker_url = shop.broker_url.replace("=2s", "=8s")
+    async with shop.deployed(billing="placed paid") as app:
+        async with shop.running(app):
+            pass
+        await shop.send(app, "paid", rounds=9)
+        urls = shop.store_url, shop.broker_url, shop.prefix
+        process = processes.Process(target=die_with_deliveries, args=(urls,))
+        process.start()
+        await asyncio.to_thread(process.join, 120)
+        await shop.send(app, "paid", rounds=9)
+
+    await move(shop, None, "rename")
+
+    assert process.exitcode == -signal.SIGKILL
+    async with shop.deployed(**CODE["rename"]) as app:
+        await shop.finish(app, "placed paid")
 
 
 def test_every_step_is_killed():

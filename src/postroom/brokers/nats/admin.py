@@ -4,7 +4,7 @@ import logging
 from collections.abc import AsyncIterator, Awaitable, Callable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import replace
-from datetime import datetime
+from datetime import datetime, timedelta
 from typing import Any, NamedTuple
 
 from postroom.abilities.gap_log import UncheckedGaps
@@ -99,6 +99,7 @@ class Admin:
             delayed=0,  # what waits for a retry counts as out
             dead=dead,
             oldest_at=oldest_at,
+            overtaken_for=timedelta(microseconds=info["config"].get("ack_wait", 0) / 1000),
         )
 
     async def compare(self, group: str, topics: Sequence[str]) -> tuple[list[str], list[str]]:

@@ -3,7 +3,7 @@
 import logging
 from collections.abc import AsyncIterator, Collection, Sequence
 from dataclasses import replace
-from datetime import datetime
+from datetime import datetime, timedelta
 from typing import Any
 
 from redis.exceptions import ResponseError
@@ -275,6 +275,7 @@ class Admin:
             dead=0,
             oldest_at=min(map(_moment, firsts), default=None),
             consumers=len(alive),
+            overtaken_for=timedelta(seconds=self._lease),
         )
 
     async def _read_dead(self, group: str) -> AsyncIterator[tuple[bytes, Fields]]:
