@@ -167,10 +167,12 @@ def test_retire_needs_a_known_name_and_a_confirmation(cli):
     retire = ("--app", "versions:new", "retire")
 
     unknown = cli(*retire, "biling", "--yes")
-    unconfirmed = cli(*retire, "billing")
-    retired = cli(*retire, "billing", "--yes")
+    taken_over = cli(*retire, "billing", "--yes")
+    unconfirmed = cli(*retire, "billing", "--force")
+    retired = cli(*retire, "billing", "--force", "--yes")
 
     assert (unknown.code, "--force" in unknown.err, "billing" in unknown.err) == (4, True, True)
+    assert (taken_over.code, "--force" in taken_over.err) == (2, True)
     assert unconfirmed.code == 5
     assert retired.out.splitlines() == [
         "retired billing, and deleted",

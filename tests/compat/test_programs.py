@@ -10,11 +10,13 @@ pytestmark = pytest.mark.slow
 PROGRAMS = LAST_RELEASE / "programs"
 
 
+@pytest.mark.soak_except("tutorial", "django", "tasks")
 @pytest.mark.parametrize("copy", sorted(PROGRAMS.iterdir()), ids=lambda path: path.stem)
 def test_a_program_prints_what_its_page_shows(copy, tmp_path):
     programs.follow(copy, tmp_path)
 
 
+@pytest.mark.soak
 def test_json_outputs_keep_their_keys(tmp_path):
     current = programs.json_keys(PROGRAMS / "monitoring.txt", tmp_path)
 

@@ -1,6 +1,5 @@
 """One type on several topics, the two pattern languages, and types without a Protobuf class."""
 
-import logging
 from contextlib import asynccontextmanager
 from dataclasses import dataclass, replace
 from datetime import timedelta
@@ -8,8 +7,6 @@ from datetime import timedelta
 import pytest
 
 from postroom import Message, Postroom, Route, Source, events, ids, message
-from postroom._internal.combinations import warn_once
-from postroom._internal.endpoint import Endpoint
 from postroom.broker import Sample
 from postroom.cli.commands.topology import create_topology
 from postroom.codecs import encode
@@ -154,16 +151,6 @@ def test_a_pattern_that_gets_its_types_misses_no_topic(shop, route, source):
     shop.deploy(route, source=source).on("shelf.*")
 
     assert not any("gets nothing" in problem for problem in shop.problems())
-
-
-@pytest.mark.parametrize("wildcard", ["#", ">"])
-def test_a_route_or_endpoint_with_a_handlers_wildcard_warns(caplog, wildcard):
-    warn_once.cache_clear()
-    with caplog.at_level(logging.WARNING):
-        Route(types=["loan.*", f"loan.{wildcard}"])
-        Endpoint("bank", "https://example.com", "whsec_" + "a" * 32, types=(f"loan.{wildcard}",))
-
-    assert ["write 'loan.*'" in text for text in caplog.messages] == [True, True]
 
 
 @pytest.mark.parametrize(

@@ -257,7 +257,7 @@ async def test_a_rename_waits_for_the_retries_of_a_consumer_in_broker_mode(shop)
 
 
 @on("sqlite-embedded", "sqlite-nats", "sqlite-kafka")
-@pytest.mark.soak_except("embedded")
+@pytest.mark.soak
 async def test_a_backlog_moves_if_the_brokers_clock_is_ahead(shop, monkeypatch):
     await leave_backlog(shop, 1200)
     now = SqliteStore.now
