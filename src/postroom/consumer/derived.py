@@ -44,7 +44,7 @@ def follow_up_ids(
 
 def broker_copy_check(consumer: ConsumerOptions) -> Callable[[Message], bool]:
     """Return a function that tells whether `put` also writes a message's type to this inbox."""
-    routes = consumer.routes
+    routes = consumer._routes_with_copies()  # noqa: SLF001
     if routes is None or not any(reaches_twice(route, consumer.name) for route in routes):
         return lambda _: False
 

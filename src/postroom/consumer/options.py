@@ -226,6 +226,10 @@ class ConsumerOptions:
             check_span("time_limit", self.time_limit, least=SHORTEST_TIMEOUT)
         self._check_parking()
 
+    def _routes_with_copies(self) -> Routes | None:
+        """Return the routes whose puts may also write to this inbox; test helpers override it."""
+        return self.routes
+
     def _check_parking(self) -> None:
         about = f"consumer {self.name}"
         if self.on_dead == "park":

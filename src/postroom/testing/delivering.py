@@ -1,6 +1,6 @@
 """Deliver events to a consumer, to test its handlers."""
 
-from collections.abc import Callable, Container, Sequence
+from collections.abc import Container, Sequence
 from dataclasses import replace
 from datetime import UTC, datetime, timedelta
 from zlib import crc32
@@ -10,7 +10,7 @@ from postroom.brokers.memory import MemoryBroker
 from postroom.codecs.encoding import encode
 from postroom.connections.captures import captures
 from postroom.consumer import Consumer, Result
-from postroom.message import Entry, Message
+from postroom.message import Entry
 from postroom.testing.clock import ManualClock
 
 
@@ -23,9 +23,8 @@ class ImmediateConsumer(Consumer):
     def _check_parking(self) -> None:
         pass  # the test helpers chose its mode
 
-    def broker_copy_check(self) -> Callable[[Message], bool]:
-        """Take no delivery for a copy."""
-        return lambda _: False
+    def _routes_with_copies(self) -> None:
+        return None
 
 
 async def deliver(consumer: Consumer, *events: object) -> list[Result]:
