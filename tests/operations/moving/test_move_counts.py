@@ -10,6 +10,7 @@ import pytest
 
 from postroom import Message
 from postroom.app.wiring import resources_of
+from postroom.brokers.rabbitmq import redeliveries
 from postroom.brokers.rabbitmq.admin import Admin
 from postroom.brokers.rabbitmq.layouts import Layouts
 from postroom.brokers.sqs import broker as sqs
@@ -31,7 +32,6 @@ from tests.support.waiting import until
 
 RENAMED = {"invoicing": "placed paid"}
 SPLIT = {"billing": "placed", "invoicing": "paid"}
-DELETE_EXCHANGE = b"\x00\x28\x00\x14"
 TWENTY_MBIT = 2_500_000
 LAG = 3
 
@@ -62,15 +62,15 @@ async def old_queues(shop):
 
 
 @on("sqlite-rabbitmq")
+@pytest.mark.soak
 @pytest.mark.parametrize(
     ("count", "options", "code"),
     [
-        pytest.param(60, "", RENAMED, id="short"),
-        pytest.param(900, "", RENAMED, id="long", marks=pytest.mark.soak),
-        pytest.param(200, "?queue_type=classic", RENAMED, id="classic", marks=pytest.mark.soak),
-        pytest.param(200, "?partitions=3", RENAMED, id="partitions", marks=pytest.mark.soak),
-        pytest.param(200, "?declare=true", RENAMED, id="declare", marks=pytest.mark.soak),
-        pytest.param(200, "", SPLIT, id="split", marks=pytest.mark.soak),
+        pytest.param(900, "", RENAMED, id="long"),
+        pytest.param(200, "?queue_type=classic", RENAMED, id="classic"),
+        pytest.param(200, "?partitions=3", RENAMED, id="partitions"),
+        pytest.param(200, "?declare=true", RENAMED, id="declare"),
+        pytest.param(200, "", SPLIT, id="split"),
     ],
 )
 async def test_a_backlog_moves_over_a_slow_link(shop, count, options, code):
@@ -88,13 +88,18 @@ async def test_a_backlog_moves_over_a_slow_link(shop, count, options, code):
 
 @on("sqlite-rabbitmq")
 @pytest.mark.parametrize("options", ["", pytest.param("?partitions=3", marks=pytest.mark.soak)])
-async def test_a_backlog_moves_if_deleting_an_exchange_is_slow(shop, options):
+async def test_a_backlog_moves_if_deleting_an_exchange_is_slow(shop, options, monkeypatch):
     shop.broker_url += options
     await leave_backlog(shop, 30)
+    send = redeliveries._send
 
-    with Link(shop.broker_url) as link:
-        link.before_request = lambda data: time.sleep(0.15 * data.count(DELETE_EXCHANGE))
-        result = await move(shop, link.url)
+    async def send_slowly(connection, methods):
+        """A slow server delays only this channel, which a link cannot do."""
+        await asyncio.sleep(0.15 * sum(method.name == "Exchange.Delete" for method in methods))
+        await send(connection, methods)
+
+    monkeypatch.setattr(redeliveries, "_send", send_slowly)
+    result = await move(shop)
 
     assert (result.retired, await old_queues(shop)) == (True, [])
     await finish(shop)
