@@ -485,7 +485,7 @@ class QueueStatus:
     """Set if no count includes what subscribers have prefetched. Each delivery then has its index
     in the attribute `counted_in`."""
     overtaken_for: timedelta = field(default=timedelta(0), compare=False, repr=False)
-    """How long later messages are delivered before those that a killed subscriber has `out`."""
+    """If its subscribers are dead: how long later messages would overtake those that they hold."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

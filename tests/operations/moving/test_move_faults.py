@@ -130,7 +130,7 @@ async def test_a_rename_or_merge_loses_and_repeats_nothing(shop, seed, record_pr
         for _ in range(choices.randrange(10 if is_slow else 150)):
             shop.put(app, choices.choice(["placed", "paid"]), padding="x" * choices.randrange(9000))
         await shop.publish(app)
-    shop.interval = max(shop.interval, 0.2)
+    shop.interval = 3 if is_slow else 0.2  # there, a drain needs a count of 0 between two rounds
 
     async with shop.traffic("placed paid"):
         record_property("faults", dict(await move_with_faults(shop, choices)))

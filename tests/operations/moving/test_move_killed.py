@@ -6,9 +6,11 @@ import os
 import re
 import signal
 from contextlib import AsyncExitStack
+from dataclasses import replace
 
 import pytest
 
+from postroom.errors import BrokerUnavailable
 from postroom.operations.changes.move import Move
 from postroom.operations.changes.move_backlog import BacklogMove
 from postroom.operations.changes.move_records import RecordMove
@@ -23,6 +25,7 @@ from tests.operations.moving.shop import (
     on,
     run_old,
 )
+from tests.support.link import Link
 from tests.support.processes import processes
 
 pytestmark = pytest.mark.soak
@@ -146,6 +149,27 @@ async def test_later_messages_do_not_overtake_those_that_a_killed_move_holds(sho
     await move(shop, None, "rename")
 
     assert process.exitcode == -signal.SIGKILL
+    async with shop.deployed(**CODE["rename"]) as app:
+        await shop.finish(app, "placed paid")
+
+
+@on("sqlite-nats")
+async def test_later_messages_do_not_overtake_those_sent_to_a_lost_connection(shop, monkeypatch):
+    async with shop.deployed(billing="placed paid") as app, shop.running(app):
+        pass
+
+    async def lose_network(*_):
+        link.lose()
+        raise BrokerUnavailable("the network is lost")
+
+    with Link(shop.broker_url) as link:
+        async with shop.traffic("paid"):
+            with monkeypatch.context() as patch, pytest.raises(BrokerUnavailable):  # noqa: PT012
+                patch.setattr(SqlConsumerTables, "store_messages", lose_network)
+                await move(replace(shop, broker_url=link.url), None, "rename")
+            shop.interval = 0.3
+            await move(shop, None, "rename")
+
     async with shop.deployed(**CODE["rename"]) as app:
         await shop.finish(app, "placed paid")
 

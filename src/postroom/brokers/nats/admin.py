@@ -19,6 +19,7 @@ from postroom.brokers.nats.jetstream import JetStream, StoredMessage, any_covers
 from postroom.brokers.nats.layout import Layout, partitions_of
 from postroom.brokers.nats.mapping import ParsedMessage, is_subject
 from postroom.brokers.nats.partition import Members
+from postroom.brokers.nats.subscription import LONGEST_PULL
 from postroom.brokers.nats.topology import Names, TopologyOptions, filters, set_filters
 from postroom.brokers.partitions import partition_of, total
 from postroom.errors import RefusedForGood
@@ -99,7 +100,7 @@ class Admin:
             delayed=0,  # what waits for a retry counts as out
             dead=dead,
             oldest_at=oldest_at,
-            overtaken_for=timedelta(microseconds=info["config"].get("ack_wait", 0) / 1000),
+            overtaken_for=_overtaken_for(info),
         )
 
     async def compare(self, group: str, topics: Sequence[str]) -> tuple[list[str], list[str]]:
@@ -261,3 +262,11 @@ class Admin:
         return {
             str(name): int(count) for name, count in (info["state"].get("subjects") or {}).items()
         }
+
+
+def _overtaken_for(info: Mapping[str, Any]) -> timedelta:
+    """A lost connection's pull request takes further messages until the request expires."""
+    ack_wait = timedelta(microseconds=info["config"].get("ack_wait", 0) / 1000)
+    if info.get("num_waiting"):
+        return ack_wait + timedelta(seconds=LONGEST_PULL)
+    return ack_wait if info["num_ack_pending"] else timedelta(0)

@@ -37,7 +37,7 @@ from postroom.message import Message
 
 _TIMEOUT = 5.0
 _SECOND = 1_000_000_000
-_LONGEST_PULL = 30.0
+LONGEST_PULL = 30.0
 _TICK = 2.0
 """Maximum seconds between heartbeat checks. Progress is reported three times per `ack_wait`."""
 ACK, IN_PROGRESS, TERMINATE, NAK = b"+ACK", b"+WPI", b"+TERM", b"-NAK"
@@ -122,7 +122,7 @@ class Subscription(BufferedSubscription["NatsDelivery"]):
                 await self._requeue_all()
 
     def _longest_pull(self) -> float:
-        return _LONGEST_PULL
+        return LONGEST_PULL
 
     async def _requeue_all(self) -> None:
         connection = self._client.current

@@ -40,8 +40,8 @@ class BacklogMove:
         """Wait until the messages that a killed move has held are first in their queues again."""
         plan = self.plan
         sides = (plan.old, plan.new) if plan.is_resumed else ()
-        held = [queue for side in sides for queue in await plan.queues(side) if queue.out]
-        if longest := max((queue.overtaken_for for queue in held), default=None):
+        queues = [queue for side in sides for queue in await plan.queues(side)]
+        if longest := max((queue.overtaken_for for queue in queues), default=None):
             await self._wait("take back the deliveries", longest + timedelta(seconds=1))
 
     async def bind_new(self) -> None:
