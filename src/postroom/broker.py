@@ -483,9 +483,9 @@ class QueueStatus:
     """The losses that the broker shows now."""
     ready_by_partition: Sequence[int] = field(default=(), compare=False, repr=False)
     """Set if no count includes what subscribers have prefetched. Each delivery then has its index
-    in the attribute `counted_in`."""
-    overtaken_for: timedelta = field(default=timedelta(0), compare=False, repr=False)
-    """If its subscribers are dead: how long later messages would overtake those that they hold."""
+    in the attribute `partition_index`."""
+    redelivery_delay: timedelta = field(default=timedelta(0), compare=False, repr=False)
+    """How long until a dead subscriber's messages return, if later ones can overtake them."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -94,9 +94,9 @@ class MoveGate:
         if reason is None:
             return True
         now = await store.now()
-        reason = reason.encode()[:MAX_PAUSE_REASON].decode(errors="ignore")
+        stored_reason = reason.encode()[:MAX_PAUSE_REASON].decode(errors="ignore")
         with suppress(StoreError):  # it waits even so, and tries again
-            await abilities.pausable.pause(self._route, actor=_ACTOR, reason=reason)
+            await abilities.pausable.pause(self._route, actor=_ACTOR, reason=stored_reason)
             if old_code:
                 return True  # it starts paused; its heartbeat tells a later move that it has run
         if self._waiting_since is None:

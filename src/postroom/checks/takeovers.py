@@ -36,7 +36,7 @@ UNFINISHED = "a move has not finished"
 _MOVED_AWAY = "it has started with a handler that was moved"
 _NOT_ARRIVED = "it has started without a handler that was moved to it"
 OLD_CODE = (_MOVED_AWAY, _NOT_ARRIVED)
-WAITS = "it waits before its first effect"
+WAITS = "it waits for an operator"
 """This, `OLD_CODE` and `UNFINISHED` begin the reasons of pauses."""
 _ROLLOUT = timedelta(minutes=5)
 """How long the old and the new workers of one deployment may run together."""

@@ -1,12 +1,13 @@
 """A consumer whose start would repeat or lose effects waits for `move` or `resume`."""
 
-import asyncio
 from collections import Counter
 from datetime import timedelta
+from unittest.mock import patch
 
 import pytest
 
 from postroom import Postroom, Source, events
+from postroom.app.move_gate import MoveGate
 from postroom.errors import StoreUnavailable
 from postroom.operations import Operations, Selection
 from postroom.stores.sqlite import SqliteStore
@@ -25,9 +26,11 @@ def quick_poll(monkeypatch):
 
 
 async def waiting(app):
-    """Return the reasons by consumer, after the time in which a worker would have had effects."""
-    await asyncio.sleep(0.3)
-    return {pause.route.removeprefix("inbox:"): pause.reason for pause in await app.store.pauses()}
+    """Return the reasons by consumer, once the waiting workers have checked again."""
+    pauses = await app.store.pauses()
+    with patch.object(MoveGate, "_check", autospec=True, side_effect=MoveGate._check) as check:
+        await until(lambda: check.call_count >= 3 * len(pauses))
+    return {pause.route.removeprefix("inbox:"): pause.reason for pause in pauses}
 
 
 async def resume(app, name):
@@ -59,6 +62,16 @@ async def test_the_workers_wait_and_start_by_themselves_after_the_move(shop, cod
         assert "`postroom move billing invoicing`" in reason
         assert f"`postroom resume {name}`" in reason
         assert any(reason in problem for problem in problems)
+
+
+async def test_the_log_has_the_whole_advice_for_long_names(shop):
+    shop.suffix = "-" + "x" * 60
+    await run_old(shop, **OLD)
+
+    async with shop.deployed(**RENAMED) as app, shop.starting(app):
+        (reason,) = [e.reason for e in shop.events if isinstance(e, events.OperatorPaused)]
+
+    assert f"`postroom resume {shop.name('invoicing')}`" in reason
 
 
 async def test_nothing_is_ignored_by_both_on_a_shared_topic(shop):

@@ -130,13 +130,13 @@ async def test_a_move_runs_again_at_once_after_a_lost_network(shop, options, mon
 
 @on("sqlite-rabbitmq")
 @pytest.mark.soak
-async def test_a_message_that_expires_in_the_backlog_becomes_a_dead_row(shop):
+async def test_a_message_that_expires_in_the_backlog_becomes_a_dead_row(shop, monkeypatch):
     await leave_backlog(shop, 3)
-    kind, soon = f"{shop.prefix}paid", datetime.now(UTC) + timedelta(seconds=1)
+    kind, soon = f"{shop.prefix}paid", datetime.now(UTC) + timedelta(hours=1)
     expired = Message(type=kind, topic=kind, payload=b"{}", expires_at=soon)
     async with shop.deployed() as app:
         assert await app.broker.publish([expired], timeout=timedelta(seconds=10)) == [None]
-    await asyncio.sleep(1)
+    monkeypatch.setattr("postroom.brokers.rabbitmq.subscription.store_now", lambda: soon)
 
     result = await move(shop)
 

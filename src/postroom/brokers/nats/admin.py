@@ -100,7 +100,7 @@ class Admin:
             delayed=0,  # what waits for a retry counts as out
             dead=dead,
             oldest_at=oldest_at,
-            overtaken_for=_overtaken_for(info),
+            redelivery_delay=_redelivery_delay(info),
         )
 
     async def compare(self, group: str, topics: Sequence[str]) -> tuple[list[str], list[str]]:
@@ -264,7 +264,7 @@ class Admin:
         }
 
 
-def _overtaken_for(info: Mapping[str, Any]) -> timedelta:
+def _redelivery_delay(info: Mapping[str, Any]) -> timedelta:
     """A lost connection's pull request takes further messages until the request expires."""
     ack_wait = timedelta(microseconds=info["config"].get("ack_wait", 0) / 1000)
     if info.get("num_waiting"):

@@ -309,7 +309,7 @@ class RabbitmqDelivery:
         return self._redelivered or self._failed > 0
 
     @property
-    def counted_in(self) -> int:
+    def partition_index(self) -> int:
         """Its index in `QueueStatus.ready_by_partition`."""
         return self._subscription.partition
 

@@ -275,7 +275,7 @@ class Admin:
             dead=0,
             oldest_at=min(map(_moment, firsts), default=None),
             consumers=len(alive),
-            overtaken_for=timedelta(seconds=self._lease if holders else 0),
+            redelivery_delay=timedelta(seconds=self._lease if holders else 0),
         )
 
     async def _read_dead(self, group: str) -> AsyncIterator[tuple[bytes, Fields]]:

@@ -27,7 +27,7 @@ _CHECK_INTERVAL = 0.25
 _EMPTY_CHECKS = 2
 """More than one, because a message can be between two states during the first."""
 _QUIET_CHECKS = 8
-"""After so many, the counted messages that have not arrived may have expired."""
+"""After this many counts of 0, count again: the messages that have not arrived may have expired."""
 _PATIENCE = 90.0
 """Seconds without progress; longer than any broker keeps the messages of a killed process."""
 
@@ -74,6 +74,7 @@ class Drain:
     progress: Callable[[int, int], object]
     _taken: int = 0
     _unsorted: int = 0
+    """How many messages a dead subscriber held, if the broker redelivers them in any order."""
     _progressed_at: float = 0
 
     async def run(self) -> None:
@@ -89,7 +90,7 @@ class Drain:
         backlog, self._unsorted = Counter[int](), 0
         for queue in filter(self._is_read, await idle_queues(self.broker, self.group, self.topics)):
             backlog.update(dict(enumerate(queue.ready_by_partition or [queue_size(queue)])))
-            if queue.overtaken_for and not self.broker.features.ordered_by_key:
+            if queue.redelivery_delay and not self.broker.features.ordered_by_key:
                 self._unsorted += queue.out
         return +backlog
 
@@ -109,7 +110,7 @@ class Drain:
                         empty_checks = 0 if backlog else empty_checks
                         backlog = await self._pass_on(batch, backlog)
                     if len(batch) < _BATCH and time.monotonic() - checked_at >= _CHECK_INTERVAL:
-                        left, buffered = await self._older()
+                        left, buffered = await self._remaining()
                         checked_at = time.monotonic()
                         if buffered > most_buffered:  # a driver may hold them back to sort them
                             most_buffered, self._progressed_at = buffered, checked_at
@@ -126,14 +127,14 @@ class Drain:
         await self.store(batch)
         await asyncio.gather(*map(_ack, batch))
         # See `QueueStatus.ready_by_partition`.
-        rest = backlog - Counter(getattr(delivery, "counted_in", 0) for delivery in batch)
+        rest = backlog - Counter(getattr(delivery, "partition_index", 0) for delivery in batch)
         if len(batch) == _BATCH or rest != backlog:
             self._progressed_at = time.monotonic()
         self._taken += len(batch)
         self.progress(self._taken, self._taken + rest.total())
         return rest
 
-    async def _older(self) -> tuple[int, int]:
+    async def _remaining(self) -> tuple[int, int]:
         """Return the size of the queues that may have older messages, and of our buffer."""
         queues = [
             queue
@@ -161,7 +162,7 @@ class Drain:
 async def _receive(
     deliveries: AsyncIterator[Delivery], arrived: asyncio.Queue[Delivery], unsorted: int
 ) -> None:
-    """Sort the first deliveries, which a dead subscriber held: NATS returns them by timeout."""
+    """Queue the deliveries; sort the first `unsorted`, which NATS orders by their timeouts."""
     first: list[Delivery] = []
     with suppress(TimeoutError, StopAsyncIteration):
         while len(first) < min(unsorted, _PREFETCH):

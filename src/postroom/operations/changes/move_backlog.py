@@ -41,7 +41,7 @@ class BacklogMove:
         plan = self.plan
         sides = (plan.old, plan.new) if plan.is_resumed else ()
         queues = [queue for side in sides for queue in await plan.queues(side)]
-        if longest := max((queue.overtaken_for for queue in queues), default=None):
+        if longest := max((queue.redelivery_delay for queue in queues), default=None):
             await self._wait("take back the deliveries", longest + timedelta(seconds=1))
 
     async def bind_new(self) -> None:

@@ -84,7 +84,7 @@ async def change_pause(
 
 
 async def _end_wait(database: Database, pause: Pause, actor: str) -> None:
-    """Record that a waiting consumer starts without a move; a worker would else pause it again."""
+    """Record that a waiting consumer starts without a move, or its workers pause it again."""
     if pause.reason.startswith(WAITS) and (consumer := consumer_of(pause.route)):
         audit = database.abilities.require_audit_writer()
         await audit.record(START_ANEW, actor=actor, detail=consumer_detail(consumer), count=1)
