@@ -1,20 +1,24 @@
-# Every command of the project. A fresh machine needs Python 3.11 and make, nothing else.
+# Every command of the project. A fresh machine needs Python 3.14 or newer and make, nothing else.
 
 VENV := .venv
 BIN  := $(VENV)/bin
 
 # Candidates for the interpreter of .venv; `make setup PYTHON=/path/to/python` names one.
-# The system's comes first: pyenv's builds are not optimized, and need a quarter more CPU time.
-PYTHON ?= /usr/bin/python3 python3 python3.11 python3.12 python3.13 python3.14 python
+NEWEST_PYTHON := python3.15
+PYTHON ?= python$(shell cat .python-version) python3 $(NEWEST_PYTHON) python
 
 # One scenario for each failure in docs/explain/guarantees.md that needs no server.
 DEMO_SCENARIOS := commit-fails crash-before-publish broker-hung crash-before-settle \
   consumer-before-commit consumer-after-commit twice-in-parallel poison ten-relays \
   ends-connection frozen-relay frozen-with-lock slow-consumer sigterm
 
-PIP   = $(BIN)/python -m pip --disable-pip-version-check --quiet
+# `make setup PINS=` installs the latest releases instead.
+PINS ?= requirements/pins.txt
+PINNED = $(PINS:%=--constraint %)
+PIP    = $(BIN)/python -m pip --disable-pip-version-check --quiet install --no-compile $(PINNED)
 # uv does not read pip's configuration, so pip takes over where only a mirror is reachable.
-INSTALL = $(BIN)/uv pip install --quiet --python $(BIN)/python --requirement $< || $(PIP) install --no-compile --requirement $<
+install = $(BIN)/uv pip install --quiet --python $(BIN)/python $(PINNED) $(PINS:%=--build-constraint %) $1 || $(PIP) $1
+CREATED := $(VENV)/.created
 UV   := $(VENV)/.installed-uv
 DEMO := $(VENV)/.installed-demo
 DEV  := $(VENV)/.installed-dev
@@ -45,11 +49,10 @@ SKIP_CORE  = $(if $(AFTER_CORE),--progress=$(PASSED)/$@)
 
 # ONLY names a part. For `make soak`, any other value selects tests by name (pytest -k).
 SOAK_PARTS   := static sweep tests lab month
-PYTHONS      := python3.12 python3.13 python3.14
 SQLITES      := sqlite-oldest sqlite-newest
-MATRIX_PARTS := $(PYTHONS) $(SQLITES) lowest rabbitmq3 windows fuzz
+MATRIX_PARTS := latest $(SQLITES) lowest rabbitmq3 windows fuzz
 SOAK   := $(if $(ONLY),$(or $(filter $(SOAK_PARTS),$(ONLY)),matching),static lab-sweep month tests)
-MATRIX := $(or $(patsubst sqlite,$(SQLITES),$(patsubst python,$(PYTHONS),$(ONLY))),$(MATRIX_PARTS))
+MATRIX := $(or $(patsubst sqlite,$(SQLITES),$(ONLY)),$(MATRIX_PARTS))
 
 # What has passed in the last run with this ONLY; RESUME=1 does not run it again.
 PROGRESS = build/$(TIER)/$(or $(subst $() $(),-,$(ONLY)),all)
@@ -59,7 +62,7 @@ RERUN    = RERUN="make $(TIER)$(if $(ONLY), ONLY='$(ONLY)') RESUME=1"
 TIER     = $(firstword $(subst -, ,$@))
 
 .DEFAULT_GOAL := help
-.PHONY: help demo example setup fmt lint mypy types imports servers core-servers example-servers collect core unit crash docs site test check rest soak matrix coverage dist workflows hooks bench clean
+.PHONY: help demo example setup pins fmt lint mypy types imports servers core-servers example-servers collect core newest unit crash docs site test check rest soak matrix coverage dist workflows hooks bench clean
 
 help: ## Show this list
 	@awk 'BEGIN {FS = ":.*## "} /^[a-z]+:.*## / {printf "  make %-10s %s\n", $$1, $$2}' $(MAKEFILE_LIST)
@@ -72,6 +75,12 @@ example: ## Run examples/two_services on real servers until Ctrl-C; ARGS='--seco
 	@exec $(BIN)/python -m tests.deployment $(ARGS)
 
 setup: $(DEV) $(BUILT) $(PARSER) ## Set up .venv with everything that working on Postroom needs
+
+# One resolution for all groups, platforms and Pythons; `.` keeps the extras from being looked up on PyPI.
+GROUPS := installer dev source places peers docs hooks fuzz windows
+pins: $(UV) ## Pin the latest release of every library in requirements/pins.txt
+	echo . | $(BIN)/uv pip compile - --quiet --upgrade --universal $(GROUPS:%=--group %) --no-annotate \
+	  --no-emit-package postroom --custom-compile-command "make pins" --output-file requirements/pins.txt
 
 fmt: $(DEV) ## Format the code and fix what can be fixed
 	$(BIN)/ruff format .
@@ -109,6 +118,10 @@ core: $(DEV) core-servers ## Run the tests that tests/core.txt lists
 	@POSTROOM_TEST_CORE=true $(PYTEST) $(PARALLEL) --progress=$(PASSED)/core \
 	  -m "not soak and not other_server" $(CORE_TESTS)
 
+newest: ## Run the core's and the contracts' tests that need no server on the newest Python
+	@POSTROOM_TEST_CORE=true .ci/variant $(NEWEST_PYTHON) $(PARALLEL) -m "not soak and not server" \
+	  $(CORE_TESTS) tests/operations/contracts
+
 unit: $(DEV) servers $(BUILT) $(PARSER) ## Run the tests of `make check` that kill no processes
 	$(PYTEST) $(PARALLEL) $(SKIP_CORE) -m "not soak and not crash"
 
@@ -139,7 +152,7 @@ rest: ## Run the tests of `make check` that the last `make test` has not passed
 	@AFTER_CORE=1 CRASH_WORKERS=0 BESIDE=crash $(SERVERS) .ci/steps collect unit
 
 soak: $(DEV) servers $(BUILT) $(PARSER) $(PLACES) ## Run the long and random tests; ONLY=kafka selects, RESUME=1 continues
-	@if [ -n "$(filter python $(MATRIX_PARTS),$(ONLY))" ]; then echo "Run: make matrix ONLY=$(ONLY)" >&2; exit 2; fi
+	@if [ -n "$(filter $(MATRIX_PARTS),$(ONLY))" ]; then echo "Run: make matrix ONLY=$(ONLY)" >&2; exit 2; fi
 	@$(RESTART)
 	@$(RERUN) $(SERVERS) .ci/steps $(addprefix soak-,$(SOAK))
 
@@ -186,15 +199,12 @@ soak-matching:
 	  *) false;; \
 	esac
 
-matrix: $(DEV) servers ## Test other versions of Python, SQLite, dependencies and RabbitMQ, Windows, and fuzz; ONLY=lowest selects
-	@if [ -n "$(filter-out $(MATRIX_PARTS),$(MATRIX))" ]; then echo "No part '$(ONLY)'. Name python, sqlite, or one of: $(MATRIX_PARTS)." >&2; exit 2; fi
+matrix: $(DEV) servers ## Test other versions of the libraries, SQLite and RabbitMQ, Windows, and fuzz; ONLY=lowest selects
+	@if [ -n "$(filter-out $(MATRIX_PARTS),$(MATRIX))" ]; then echo "No part '$(ONLY)'. Name sqlite, or one of: $(MATRIX_PARTS)." >&2; exit 2; fi
 	@$(RESTART)
 	@$(RERUN) .ci/steps $(addprefix matrix-,$(MATRIX))
 
-matrix-python3.12 matrix-python3.13: matrix-%:
-	.ci/variant $* $(RECORD) $(PARALLEL) -m "not soak and not crash and not slow and not server"
-
-matrix-python3.14: matrix-%:
+matrix-latest: matrix-%:
 	POSTROOM_TEST_NEWEST=true .ci/variant $* $(RECORD) $(PARALLEL) -m "not soak and not crash"
 
 # Django itself needs SQLite 3.31.
@@ -243,25 +253,30 @@ clean: ## Remove .venv, caches and what runs left behind
 	rm -rf $(VENV) build dist .cache .pytest_cache .mypy_cache .ruff_cache .import_linter_cache .hypothesis .coverage*
 	find . -name __pycache__ -type d -prune -exec rm -rf {} +
 
-$(DEMO): requirements/demo.txt pyproject.toml | $(UV)
-	$(INSTALL)
-	$(PIP) install --no-deps --no-build-isolation --editable .
+$(CREATED): .python-version
+	@python=$$(.ci/python $(PYTHON)) && echo "Making $(VENV) with $$python ($$("$$python" --version))" && \
+	  "$$python" -m venv --clear $(VENV)
 	@touch $@
 
-$(UV): requirements/installer.txt | $(BIN)/python
-	$(PIP) install --requirement $<
+$(UV): $(CREATED) $(PINS) pyproject.toml
+	$(PIP) --group installer
 	@touch $@
 
-$(DEV): requirements/dev.txt requirements/demo.txt pyproject.toml | $(UV)
-	$(INSTALL)
-	$(PIP) install --no-deps --no-build-isolation --editable .
+$(DEMO) $(DEV) $(SITE): $(VENV)/.installed-%: $(UV)
+	$(call install,--editable . --group $*)
 	@touch $@
+
+$(PEERS) $(HOOKS) $(PLACES): $(VENV)/.installed-%: $(DEV)
+	$(call install,--group $*)
+	@touch $@
+
+$(PLACES): | servers
 
 # Without headers the rest of the setup is usable, and the next run tries again. Optimizing
 # would triple the build time.
-$(BUILT): requirements/source.txt | $(DEV)
-	@if CFLAGS="-O0 -g0" $(PIP) install --no-compile --requirement $< >$@.log 2>&1; then touch $@; else \
-	  echo "Could not build the packages in $< (see $@.log), which some tests need." >&2; \
+$(BUILT): $(DEV)
+	@if CFLAGS="-O0 -g0" $(PIP) --group source >$@.log 2>&1; then touch $@; else \
+	  echo "Could not build mysqlclient and Qpid Proton (see $@.log), which some tests need." >&2; \
 	  echo "They need a compiler, pkg-config and the headers of Python and MariaDB: make servers setup" >&2; \
 	  [ "$${CI:-}" != true ] || { tail -n 20 $@.log >&2; exit 1; }; \
 	fi
@@ -270,38 +285,11 @@ $(PARSER): .ci/tsql_parser.py | $(DEV)
 	$(BIN)/python $<
 	@touch $@
 
-$(SITE): requirements/docs.txt requirements/demo.txt | $(UV)
-	$(INSTALL)
-	@touch $@
-
-$(PLACES): requirements/places.txt | $(DEV) servers
-	$(INSTALL)
-	@touch $@
-
-$(PEERS): requirements/peers.txt | $(DEV)
-	$(INSTALL)
-	@touch $@
-
-$(HOOKS): requirements/hooks.txt | $(DEV)
-	$(PIP) install --requirement $<
-	@touch $@
-
-$(VENV)/actionlint/bin/actionlint: | $(BIN)/python
+$(VENV)/actionlint/bin/actionlint: | $(CREATED)
 	@command -v micromamba >/dev/null || { echo "Install actionlint, or micromamba, which fetches it." >&2; exit 1; }
 	micromamba create --quiet --yes --prefix $(abspath $(VENV))/actionlint --override-channels -c conda-forge actionlint
 
-$(FUZZ): requirements/fuzz.txt | $(BIN)/python
-	$(PIP) install --upgrade --target $(@D) --requirement requirements/fuzz.txt
+$(FUZZ): $(UV)
+	@$(BIN)/python -c 'import sys; sys.exit(sys.version_info >= (3, 15) and "atheris has no build for this Python: make clean setup PYTHON=python3.14")'
+	$(PIP) --upgrade --target $(@D) --group fuzz
 	@touch $@
-
-$(BIN)/python:
-	@for candidate in $(PYTHON); do \
-	  if "$$candidate" -c 'import ensurepip, sqlite3, sys; sys.exit(sys.version_info < (3, 11))' 2>/dev/null; then \
-	    echo "Making $(VENV) with $$candidate ($$("$$candidate" --version))"; \
-	    "$$candidate" -m venv $(VENV) || { rm -rf $(VENV); exit 1; }; \
-	    exit; \
-	  fi; \
-	done; \
-	echo "Postroom needs Python 3.11 or newer with the modules ensurepip and sqlite3. Tried: $(PYTHON)." >&2; \
-	echo "On Debian and Ubuntu: apt-get install python3-venv. Or name one: make PYTHON=/path/to/python ..." >&2; \
-	exit 1

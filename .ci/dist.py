@@ -35,7 +35,7 @@ def check(artifact: Path, version: str, folder: Path) -> None:
     venv.create(folder / "venv", with_pip=True)
     python = folder / "venv/bin/python"
     install = [python, "-m", "pip", "--disable-pip-version-check", "--quiet", "install"]
-    install += ["--constraint", ROOT / "requirements/demo.txt"]
+    install += ["--constraint", ROOT / "requirements/pins.txt"]
 
     run(*install, artifact)
     (installed,) = folder.glob("venv/lib/*/site-packages/postroom")

@@ -12,8 +12,3 @@ for requirement in sorted(set(ranges)):
         # The tests' SDK and instrumentation work only with the API of their own release.
         print(requirement.replace("api>=", "sdk=="))
         print("opentelemetry-instrumentation-dbapi\nopentelemetry-instrumentation-sqlite3")
-    if requirement.startswith("sqlalchemy"):
-        # With PyMySQL 1.2 installed, this SQLAlchemy's `pool_pre_ping` fails on asyncmy.
-        print("pymysql==1.1.1")
-    if requirement.startswith("starlette"):
-        print("fastapi==0.115.12")  # the tests' FastAPI needs a newer Starlette

@@ -1,5 +1,5 @@
 # One image for every process; compose.yaml chooses the command.
-FROM python:3.13-slim
+FROM python:3.15-slim
 ENV PYTHONUNBUFFERED=1
 WORKDIR /app
 # README.md has the command that creates postroom.tar.gz.
