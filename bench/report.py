@@ -106,7 +106,7 @@ def _commit() -> str:
     try:
         commit = git("rev-parse", "--short=12", "HEAD")
         changes = git("status", "--porcelain", "--", "src", "bench/*.py")
-    except (OSError, subprocess.CalledProcessError):
+    except OSError, subprocess.CalledProcessError:
         return "unknown"
     return f"{commit}, with uncommitted changes" if changes else commit
 

@@ -65,7 +65,7 @@ class Workload:
         """Return an event; the keys take turns."""
         return Order(f"k{number % self.keys}", number)
 
-    def message(self, number: int) -> "Message":
+    def message(self, number: int) -> Message:
         """Return an event as a message."""
         from postroom import Message  # noqa: PLC0415 - the peers' processes must not load it
 
@@ -73,12 +73,12 @@ class Workload:
         payload = json.dumps(vars(order)).encode() + b" " * self.padding
         return Message(type=self.topic, topic=self.topic, key=order.order_id, payload=payload)
 
-    def backlog(self, size: int) -> Iterator["list[Message]"]:
+    def backlog(self, size: int) -> Iterator[list[Message]]:
         """Yield all messages, in lists of this size."""
         for first in range(0, self.messages, size):
             yield [self.message(number) for number in range(first, self.messages)[:size]]
 
-    def routes(self) -> "list[Route]":
+    def routes(self) -> list[Route]:
         """Return a route to the topic; on RabbitMQ, straight to the queue of that name."""
         from postroom import Route  # noqa: PLC0415 - the peers' processes must not load it
 

@@ -308,7 +308,7 @@ class SourceReader(Protocol):
 class FieldCarrier(Protocol):
     """For a broker that can send some of `Message.broker_fields` (optional)."""
 
-    def check_fields(self, message: Message, destination: "Destination | None" = None) -> None:
+    def check_fields(self, message: Message, destination: Destination | None = None) -> None:
         """Raise RefusedForGood, naming a field that it cannot send as given.
 
         With a destination, that includes the payload and the text headers.
@@ -318,7 +318,7 @@ class FieldCarrier(Protocol):
 
 
 def check_broker_fields(
-    broker: object, message: Message, destination: "Destination | None" = None
+    broker: object, message: Message, destination: Destination | None = None
 ) -> None:
     """Raise RefusedForGood unless the broker can send the message's `broker_fields`."""
     if isinstance(broker, FieldCarrier):
@@ -381,7 +381,7 @@ class RouteInspector(Protocol):
 
     async def inspect_route(
         self, destination: Destination, topics: Mapping[str, str]
-    ) -> Sequence["TopologyPart"]:
+    ) -> Sequence[TopologyPart]:
         """Return the parts that others own, with their state and warning. Changes nothing.
 
         `topics` has the topic of each known message type. Raises BrokerUnavailable.

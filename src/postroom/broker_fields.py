@@ -9,12 +9,12 @@ from collections.abc import Callable, Collection, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from datetime import datetime
 from decimal import Decimal
-from typing import Any, TypeAlias
+from typing import Any
 from uuid import UUID
 
 from postroom.errors import RefusedForGood
 
-Value: TypeAlias = (
+type Value = (
     "str | bytes | float | Decimal | datetime | UUID | Sequence[Value] | Mapping[str, Value] | None"
 )
 """The value of a header or a property; each broker accepts only some of these types."""
@@ -56,7 +56,7 @@ class BrokerFields:
         """Return whether there is any field."""
         return self.key is not None or self.tombstone or bool(self.headers or self.properties)
 
-    def _with_record_time(self, milliseconds: int | None) -> "BrokerFields":
+    def _with_record_time(self, milliseconds: int | None) -> BrokerFields:
         properties = _RecordTime(self.properties)
         properties.milliseconds = milliseconds
         return replace(self, properties=properties)
@@ -84,7 +84,7 @@ class BrokerFields:
         return _to_json(document)
 
     @classmethod
-    def from_header(cls, text: str) -> "BrokerFields":
+    def from_header(cls, text: str) -> BrokerFields:
         """Read the stored form. Any other text has no fields, because anyone can send a header."""
         try:
             document = json.loads(text)
@@ -98,7 +98,7 @@ class BrokerFields:
             )
             time = document.get("record_time")
             return fields if time is None else fields._with_record_time(int(time))
-        except (ValueError, TypeError, AttributeError, KeyError, ArithmeticError, RecursionError):
+        except ValueError, TypeError, AttributeError, KeyError, ArithmeticError, RecursionError:
             return cls()
 
     def require_only(

@@ -248,7 +248,7 @@ def _with_chain_headers(
     return message.with_headers(headers)
 
 
-def caused_by(message: Message, ids: DerivedIds | None = None) -> "_Cause":
+def caused_by(message: Message, ids: DerivedIds | None = None) -> _Cause:
     """Record this message as the cause of every message that is put inside the block."""
     return _Cause(message, ids)
 

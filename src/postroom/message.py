@@ -45,7 +45,7 @@ def made_at(message_id: str) -> datetime | None:
         number = UUID(message_id)
         # On Windows, `fromtimestamp` fails after the year 3000.
         made = datetime(1970, 1, 1, tzinfo=UTC) + timedelta(milliseconds=number.int >> 80)
-    except (ValueError, OverflowError):
+    except ValueError, OverflowError:
         return None
     return made if number.version == _VERSION else None
 
@@ -112,7 +112,7 @@ class Message:
         ) -> None: ...
 
     @property
-    def broker_fields(self) -> "BrokerFields":
+    def broker_fields(self) -> BrokerFields:
         """Its binary key, typed headers and properties, and whether it is a tombstone."""
         from postroom.broker_fields import BrokerFields  # noqa: PLC0415 - most messages have none
 
@@ -130,7 +130,7 @@ class Message:
         listed = ", ".join(f"{name}={value}" for name, value in shown.items())
         return f"{type(self).__qualname__}({listed})"
 
-    def with_headers(self, headers: Mapping[str, str]) -> "Message":
+    def with_headers(self, headers: Mapping[str, str]) -> Message:
         """Return the same message with these headers instead of its own."""
         # `dataclasses.replace` takes twenty times as long, and this runs for every message sent.
         message = _draft()
@@ -290,7 +290,7 @@ class Codec:
         key_serializer: Any = None,
         key_deserializer: Any = None,
         content_type: str = "application/octet-stream",
-    ) -> "Codec":
+    ) -> Codec:
         """Use confluent-kafka's serializers, as for Avro or Protobuf with a schema registry."""
         from postroom._internal.kafka_serializers import deserialize, serialize  # noqa: PLC0415
 

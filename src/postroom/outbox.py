@@ -245,7 +245,7 @@ class SyncOutbox(_BaseOutbox):
         """
         return at_once(self._move(connection, message_ids, deliver_at))
 
-    def bind(self, connection: SyncConnection) -> "SyncBoundOutbox":
+    def bind(self, connection: SyncConnection) -> SyncBoundOutbox:
         """Return this outbox with the connection filled in, to pass to a use case.
 
         No transaction has to be open yet. Raises PutRefused if it is not a synchronous connection.
@@ -311,7 +311,7 @@ class Outbox(_BaseOutbox):
         """
         return await self._move(connection, message_ids, deliver_at)
 
-    def bind(self, connection: AsyncConnection) -> "BoundOutbox":
+    def bind(self, connection: AsyncConnection) -> BoundOutbox:
         """Return this outbox with the connection filled in, to pass to a use case.
 
         The same as `SyncOutbox.bind`; do not await it.
@@ -326,7 +326,7 @@ class Outbox(_BaseOutbox):
         return require_transaction_async(connection, self._encoder.driver)
 
 
-async def in_codec_thread(work: Callable[[], _T]) -> _T:
+async def in_codec_thread[T](work: Callable[[], _T]) -> _T:
     """Run work with a blocking codec in a thread."""
     from postroom.codecs.blocking import in_thread  # noqa: PLC0415 - only for such codecs
 
@@ -392,7 +392,7 @@ def _warn_if_own_type(duplicate: Message) -> None:
 
 
 async def _insert_unique(
-    joined: JoinedTransaction, encoder: "_Encoder", rows: list[Addressed], unique: Unique
+    joined: JoinedTransaction, encoder: _Encoder, rows: list[Addressed], unique: Unique
 ) -> bool:
     """Write a message's claim and rows, both or neither; return False for a duplicate."""
     from postroom.connections import claims  # noqa: PLC0415 - only for unique puts
@@ -436,7 +436,7 @@ async def _insert_unique(
 
 
 async def _insert_debounced(
-    joined: JoinedTransaction, encoder: "_Encoder", row: Addressed, unique: Unique
+    joined: JoinedTransaction, encoder: _Encoder, row: Addressed, unique: Unique
 ) -> bool:
     """Write the row, or return False if a call waits; see `postroom.abilities.debouncing`."""
     from postroom.connections import claims  # noqa: PLC0415 - only for unique puts

@@ -51,7 +51,7 @@ def type_title(message_type: str) -> str:
 
 
 @lru_cache
-def _local_route(consumer: str) -> "Route":
+def _local_route(consumer: str) -> Route:
     return Route(name=inbox_route(consumer), consumers=(consumer,))
 
 

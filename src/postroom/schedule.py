@@ -206,7 +206,7 @@ def _zone(name: str) -> tzinfo:
         raise SettingsError(f'timezone must be a name such as "Europe/Berlin", not {name!r}')
     try:
         return ZoneInfo(name)
-    except (ZoneInfoNotFoundError, ValueError, OSError):
+    except ZoneInfoNotFoundError, ValueError, OSError:
         raise SettingsError(
             f'the time zone {name!r} is unknown: use an IANA name such as "Europe/Berlin"; on a '
             "system without a time zone database, install the package tzdata"

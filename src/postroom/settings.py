@@ -219,7 +219,7 @@ class Settings:
         own = {} if self.store_is_implicit else {self.outbox_name or DEFAULT_OUTBOX: self.store}
         return {**own, **self.outboxes}
 
-    def for_outbox(self, name: str, url: str | None = None) -> "Settings":
+    def for_outbox(self, name: str, url: str | None = None) -> Settings:
         """Return the settings of one outbox alone; `url` is for one that `by_outbox` lacks."""
         known = self.by_outbox
         if url is None and name not in known:
@@ -248,7 +248,7 @@ class Settings:
     @classmethod
     def load(
         cls, path: Path | str | None = None, environ: Mapping[str, str] = os.environ
-    ) -> "Settings":
+    ) -> Settings:
         """Read `postroom.toml` and the environment; the environment takes precedence.
 
         The file is `path`, else the one that `POSTROOM_CONFIG` names (either must exist), else
@@ -270,7 +270,7 @@ class Settings:
         *,
         source: str = "settings",
         environ: Mapping[str, str] = os.environ,
-    ) -> "Settings":
+    ) -> Settings:
         """Read a dict with the keys and values of `postroom.toml`; errors call it `source`.
 
         The environment takes precedence.

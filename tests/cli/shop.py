@@ -78,7 +78,7 @@ class Shop:
 
     def process(
         self, *args: str, stdin: int | None = None, **environ: str
-    ) -> "subprocess.Popen[str]":
+    ) -> subprocess.Popen[str]:
         """Start a command as a process of its own."""
         return subprocess.Popen(
             [sys.executable, "-m", "postroom", *args],

@@ -39,7 +39,7 @@ SLOW = dedent("""
 """)
 
 
-def served(process: "subprocess.Popen[str]") -> str:
+def served(process: subprocess.Popen[str]) -> str:
     """Return where the process says that its health is."""
     assert process.stderr is not None
     for line in process.stderr:

@@ -105,7 +105,7 @@ def finished(shop: Shop, *args: str, **environ: str) -> tuple[int, str, str]:
     return process.returncode, out, err
 
 
-def stopped(process: "subprocess.Popen[str]", kind: signal.Signals, sign: str) -> str:
+def stopped(process: subprocess.Popen[str], kind: signal.Signals, sign: str) -> str:
     """Wait for a log line, send a signal, and return what was said then."""
     assert process.stderr is not None
     line = ""

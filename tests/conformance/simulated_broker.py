@@ -40,7 +40,7 @@ class Record:
     failures: int = 0
     deliveries: int = 0
     due_at: float = 0.0
-    holder: "Subscription | None" = None
+    holder: Subscription | None = None
     expires_at: float = 0.0
 
     @property

@@ -67,7 +67,7 @@ def _put(port, path, body):
     try:
         connection.request("PUT", path, json.dumps(body), {"Content-Type": "application/json"})
         return connection.getresponse().status == 204
-    except (OSError, HTTPException):
+    except OSError, HTTPException:
         return False
     finally:
         connection.close()

@@ -40,7 +40,7 @@ SEEDS = [
 @dataclass
 class Event:
     at: datetime | None = None
-    parts: list["Event"] = field(default_factory=list)
+    parts: list[Event] = field(default_factory=list)
 
 
 def check(data: bytes) -> None:

@@ -34,7 +34,7 @@ class Account(Model):
     __tablename__ = "account"
     id: Mapped[int] = mapped_column(primary_key=True)
     balance: Mapped[int]
-    cards: Mapped[list["Card"]] = relationship(back_populates="account", lazy="selectin")
+    cards: Mapped[list[Card]] = relationship(back_populates="account", lazy="selectin")
 
 
 class Card(Model):

@@ -42,14 +42,14 @@ class Recorder(Protocol):
     """Records the effects of the relays."""
 
     async def before_publish(
-        self, process: "Process", messages: Sequence[Message], *, stopped: bool
+        self, process: Process, messages: Sequence[Message], *, stopped: bool
     ) -> None:
         """See what is about to be sent; `stopped` if the process was frozen right before."""
         ...
 
     def published(
         self,
-        process: "Process",
+        process: Process,
         messages: Sequence[Message],
         answers: Sequence[BrokerError | None],
     ) -> None:
@@ -58,7 +58,7 @@ class Recorder(Protocol):
 
     def settled(
         self,
-        process: "Process",
+        process: Process,
         lanes: Sequence[Lane],
         outcomes: Sequence[Settled],
         done: Collection[int],
@@ -67,16 +67,16 @@ class Recorder(Protocol):
         ...
 
     def held(
-        self, process: "Process", lanes: Sequence[Lane], entries: Sequence[Entry], count: int
+        self, process: Process, lanes: Sequence[Lane], entries: Sequence[Entry], count: int
     ) -> None:
         """See which rows it put behind others, and how many the store took."""
         ...
 
-    def leased(self, process: "Process", lanes: Sequence[Lane]) -> None:
+    def leased(self, process: Process, lanes: Sequence[Lane]) -> None:
         """See which lanes it has now."""
         ...
 
-    def gave(self, process: "Process", lanes: Sequence[Lane] | None) -> None:
+    def gave(self, process: Process, lanes: Sequence[Lane] | None) -> None:
         """See which lanes (None: all) it gave back."""
         ...
 
@@ -143,7 +143,7 @@ class Process:
             return False
         return not self.frozen or self.asking > 0
 
-    def begin_step(self, fate: Fate, spot: str) -> "asyncio.Task[Step]":
+    def begin_step(self, fate: Fate, spot: str) -> asyncio.Task[Step]:
         """Start a step, which meets its fate at that spot if it comes there."""
         self._fate, self._spot = fate, spot
         self.late = False

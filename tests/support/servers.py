@@ -210,7 +210,7 @@ async def _version(url: str) -> str | None:
 
     try:
         connection = await asyncpg.connect(url, timeout=5)
-    except (OSError, asyncpg.PostgresError, TimeoutError):
+    except OSError, asyncpg.PostgresError, TimeoutError:
         return None
     try:
         number = int(await connection.fetchval("show server_version_num"))

@@ -87,7 +87,7 @@ class Client:
         except GoogleAPICallError as error:
             code = error.grpc_status_code or StatusCode.UNKNOWN
             raise RequestFailed(method, code, error.message) from error
-        except (asyncio.CancelledError, aio.UsageError):
+        except asyncio.CancelledError, aio.UsageError:
             # gRPC raises these in the callers of a closed channel, whose tasks must continue.
             task = asyncio.current_task()
             if not self._is_closed or (task and task.cancelling()):

@@ -69,7 +69,7 @@ def decode(raw: PubsubMessage, topic: str, fallback_id: str) -> Message:
     if "postroom-0" in attributes:
         try:
             return received(_own_message(raw.data, attributes, topic), typed=True)
-        except (ValueError, LookupError, TypeError, RecursionError):
+        except ValueError, LookupError, TypeError, RecursionError:
             # It may be a changed duplicate, or a new message with copied attributes. Without an
             # id, it becomes a dead letter instead of being repeated or dropped.
             fallback_id = ""

@@ -88,7 +88,7 @@ class Subscription:
         """Return itself."""
         return self
 
-    async def __anext__(self) -> "PubsubDelivery":
+    async def __anext__(self) -> PubsubDelivery:
         """Wait for a delivery. Pulls run in their own tasks, so cancelling this loses nothing."""
         if not self._pullers and self._failure is None:
             self._pullers = [asyncio.create_task(self._pull(*source)) for source in self._sources]

@@ -36,7 +36,7 @@ class Kind:
 class Table:
     """The keys of a table, and a function that builds an object from the given values."""
 
-    keys: Mapping[str, "Kind | Table | Tables | Named"]
+    keys: Mapping[str, Kind | Table | Tables | Named]
     build: Callable[[dict[str, Any]], Any]
 
 
@@ -265,7 +265,7 @@ class Reader:
             return kind.read(value)
         except ExplainedError as error:
             raise SettingsError(f"{origin}: {error}") from None
-        except (ValueError, OverflowError):
+        except ValueError, OverflowError:
             if isinstance(value, str) and not value.strip():
                 got = "an empty string"
             elif kind.secret:

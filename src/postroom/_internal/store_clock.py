@@ -12,7 +12,7 @@ REFRESH_SECONDS = 60.0
 """How long a reading of the database's clock is used."""
 
 _SYSTEM = SystemClock()
-_current: ContextVar["StoreClock | None"] = ContextVar("postroom_store_clock", default=None)
+_current: ContextVar[StoreClock | None] = ContextVar("postroom_store_clock", default=None)
 
 
 class StoreClock:

@@ -73,7 +73,7 @@ async def wait_at_most(waiting: Awaitable[object], seconds: float | None) -> Non
             await waiting
 
 
-async def for_each(items: Iterable[T], work: Callable[[T], Awaitable[R]]) -> list[R]:
+async def for_each[T, R](items: Iterable[T], work: Callable[[T], Awaitable[R]]) -> list[R]:
     """Return the results of the work on each item, of which a few run at a time."""
     slots = asyncio.Semaphore(_CONCURRENCY)
 
@@ -114,7 +114,7 @@ def discard_error(task: asyncio.Future[Any]) -> None:
         task.exception()
 
 
-async def to_its_end(work: Awaitable[T]) -> T:
+async def to_its_end[T](work: Awaitable[T]) -> T:
     """Await the work to completion even if cancelled, then propagate the cancellation."""
     task = asyncio.ensure_future(work)
     try:
@@ -125,7 +125,7 @@ async def to_its_end(work: Awaitable[T]) -> T:
         raise
 
 
-async def unless_stopped(work: Awaitable[T], stop: asyncio.Event) -> T | None:
+async def unless_stopped[T](work: Awaitable[T], stop: asyncio.Event) -> T | None:
     """Return the result of the work; if `stop` is set first, cancel it and return None."""
     working, stopping = asyncio.ensure_future(work), asyncio.ensure_future(stop.wait())
     try:

@@ -32,7 +32,7 @@ class SentRow(NamedTuple):
         return max(self.created_at, min(self.deliver_at or 0, self.sent_at))
 
     @classmethod
-    def of(cls, row: Entry) -> "SentRow":
+    def of(cls, row: Entry) -> SentRow:
         """Return the columns of a whole row."""
         message = row.message
         times = (row.created_at, message.deliver_at, message.expires_at)

@@ -216,7 +216,7 @@ class PruneRecord:
                 inbox_before={name: datetime.fromisoformat(at) for name, at in inboxes.items()},
                 archived=bool(fields["archived"]),
             )
-        except (ValueError, TypeError, KeyError):
+        except ValueError, TypeError, KeyError:
             return cls()
 
 

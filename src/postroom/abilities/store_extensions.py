@@ -59,7 +59,7 @@ class VersionAges(Protocol):
 class Positioned(Protocol):
     """Optional: a store whose replays keep the first seq of each row with a key."""
 
-    async def ordered_rows(self, query: Query, *, limit: int) -> Sequence["SentRow"]:
+    async def ordered_rows(self, query: Query, *, limit: int) -> Sequence[SentRow]:
         """Return the matching rows that are neither scheduled nor dead, in `seq` order."""
         ...
 

@@ -109,7 +109,7 @@ class TypeHistory:
     is_given_up: bool = False
     """Whether a later worker has started without the handler."""
 
-    def shifted(self, offset: timedelta) -> "TypeHistory":
+    def shifted(self, offset: timedelta) -> TypeHistory:
         """Return it with the times of a clock that is ahead by `offset`."""
         return replace(
             self,

@@ -13,7 +13,7 @@ from datetime import datetime
 from functools import partial
 from pathlib import Path
 from types import MethodType, TracebackType
-from typing import TYPE_CHECKING, Any, Generic, Self, TypeVar, Unpack, cast, overload
+from typing import TYPE_CHECKING, Any, Self, TypeVar, Unpack, cast, overload
 from weakref import WeakSet
 
 from postroom import relay as relays
@@ -55,19 +55,19 @@ _log = logging.getLogger("postroom")
 T = TypeVar("T")
 
 
-class _Resource(Generic[T]):
+class _Resource[T]:
     """A public attribute of `Postroom` whose value is in its current `Resources`."""
 
     def __set_name__(self, _owner: type, name: str) -> None:
         self._name = name
 
-    def __get__(self, app: "Postroom | None", _owner: type | None = None) -> T:
+    def __get__(self, app: Postroom | None, _owner: type | None = None) -> T:
         return cast("T", self if app is None else getattr(app._resources, self._name))
 
-    def __set__(self, app: "Postroom", value: T) -> None:
+    def __set__(self, app: Postroom, value: T) -> None:
         setattr(app._resources, self._name, value)
 
-    def __delete__(self, app: "Postroom") -> None:
+    def __delete__(self, app: Postroom) -> None:
         delattr(app._resources, self._name)  # `mock.patch` deletes before it restores
 
 
@@ -143,14 +143,14 @@ class Postroom(DeclaresTasks):
         self._declare_on(resources)
         applications.add(self)
 
-    def _declare_on(self, resources: "Resources") -> None:
+    def _declare_on(self, resources: Resources) -> None:
         self._loaded_runner: Runner | None = None
         self._resources = resources
         self._consumers: list[Consumer] = []
         self._middleware: list[Middleware] = []
 
     @property
-    def _runner(self) -> "Runner":
+    def _runner(self) -> Runner:
         # Not a `cached_property`, whose lock a fork would inherit before Python 3.12.
         if self._loaded_runner is None:
             with delaying_forks():
@@ -418,7 +418,7 @@ class Postroom(DeclaresTasks):
         """Add an observer during the block, also to relays and consumers that already run."""
         return self._resources.subscribers.added(observer)
 
-    def relay(self, *, name: str | None = None) -> "relays.Relay":
+    def relay(self, *, name: str | None = None) -> relays.Relay:
         """Return a relay for all routes, with the options of the settings.
 
         A random suffix is added to `name`, because two relays with one name would share a lease.
@@ -426,7 +426,7 @@ class Postroom(DeclaresTasks):
         return self._runner.new_relay(name, self.consumers, self._resources.implicit_broker())
 
     async def run_relay(
-        self, stop: asyncio.Event | None = None, *, relay: "relays.Relay | None" = None
+        self, stop: asyncio.Event | None = None, *, relay: relays.Relay | None = None
     ) -> None:
         """Run a relay until `stop` is set, or forever; it gives up its lanes at the end.
 
@@ -485,7 +485,7 @@ class Postroom(DeclaresTasks):
         self._resources.emit(Stopping())
 
     @asynccontextmanager
-    async def running_relay(self) -> AsyncIterator["relays.Relay"]:
+    async def running_relay(self) -> AsyncIterator[relays.Relay]:
         """Run a relay in the background during the block, for example in a web app.
 
         The relay stops gracefully when the block ends. If it fails earlier, its error is raised at

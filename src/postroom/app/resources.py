@@ -103,13 +103,13 @@ class Resources:
         self._state = _OpenState([self.store])
 
     @cached_property
-    def session_outbox(self) -> "SessionOutbox":
+    def session_outbox(self) -> SessionOutbox:
         """Created on first use, because SQLAlchemy is an extra."""
         with importing_sqlalchemy():
             from postroom.sessions.app_outbox import AppSessionOutbox  # noqa: PLC0415
         return AppSessionOutbox(self.store, routes=self.routes, limits=self.settings.limits)
 
-    def require_database(self) -> "Database":
+    def require_database(self) -> Database:
         """Return the database, or raise SettingsError."""
         if self.database is None:
             raise SettingsError(
@@ -125,7 +125,7 @@ class Resources:
         require_broker(consumer.broker, self.brokers, f"consumer {consumer.name!r} consumes from")
         return self.brokers[consumer.broker]
 
-    def implicit_broker(self) -> "Finding | None":
+    def implicit_broker(self) -> Finding | None:
         """Return a warning if a database server is paired with the default local broker file."""
         from postroom.checks.broker import implicit_broker  # noqa: PLC0415
 
@@ -140,7 +140,7 @@ class Resources:
             if isinstance(broker, Introduced):
                 broker.know(named)
 
-    def new_desk(self, actor: str) -> "Desk":
+    def new_desk(self, actor: str) -> Desk:
         """Return a desk that reads the brokers before it prunes, and audits under this name."""
         from postroom.checks.backlog import DrainCheck  # noqa: PLC0415
         from postroom.checks.published import Verifier, VerifyingDesk  # noqa: PLC0415
@@ -154,7 +154,7 @@ class Resources:
         """Pass the event to all observers."""
         Observers(self.observers).emit(event)
 
-    def warn(self, finding: "Finding | None") -> None:
+    def warn(self, finding: Finding | None) -> None:
         """Emit the result of a check, if it found something."""
         if finding is not None:
             fix = finding.rendered().fix
@@ -185,7 +185,7 @@ class Resources:
 
     def with_observers(
         self, observers: Iterable[Observer], settings: Settings, *, patient: bool
-    ) -> "Resources":
+    ) -> Resources:
         """Return the same drivers with other observers, to be opened in place of this object."""
         resources = Resources(
             settings,
@@ -206,7 +206,7 @@ class Resources:
         resources.brokers = dict.fromkeys(self.brokers, broker)
         return resources
 
-    def with_database_of(self, other: "Resources") -> Self:
+    def with_database_of(self, other: Resources) -> Self:
         """Return a copy that has everything which depends on the database from `other`."""
         resources = copy(self)
         resources.settings = other.settings

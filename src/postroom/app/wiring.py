@@ -21,7 +21,7 @@ def resources_of(app: Postroom) -> Resources:
     return app._resources
 
 
-def runner_of(app: Postroom) -> "Runner":
+def runner_of(app: Postroom) -> Runner:
     """Return its current runner."""
     return app._runner
 
@@ -34,7 +34,7 @@ def application_on(resources: Resources) -> Postroom:
 
 
 @contextmanager
-def installed(app: Postroom, resources: Resources, runner: "Runner") -> Iterator[None]:
+def installed(app: Postroom, resources: Resources, runner: Runner) -> Iterator[None]:
     """Use these during the block; the consumers of the application's store move to the new one."""
     before = (app._resources, app._runner, app._consumers)
     if resources.store is not app.store:

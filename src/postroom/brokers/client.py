@@ -7,7 +7,7 @@ import re
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable
 from contextlib import AbstractAsyncContextManager, asynccontextmanager
 from datetime import timedelta
-from typing import Generic, Protocol, TypeVar
+from typing import Protocol, TypeVar
 
 from postroom._internal.clock import LONGEST_TIMEOUT, check_span
 from postroom._internal.tasks import timeout_after, timeout_at
@@ -48,7 +48,7 @@ class Connection(Protocol):
 C = TypeVar("C", bound=Connection)
 
 
-class Reconnecting(Generic[C]):
+class Reconnecting[C: Connection]:
     """Holds at most one connection; the first caller that needs one opens it."""
 
     def __init__(self, connect: Callable[[], Awaitable[C]], *, timeout: timedelta) -> None:
@@ -98,7 +98,7 @@ class ForkDetector:
         return True
 
 
-def opened(resource: T | None) -> T:
+def opened[T](resource: T | None) -> T:
     """Return a resource that `open` creates. Raises BrokerUnavailable if there is none."""
     if resource is None:
         raise BrokerUnavailable(NOT_OPEN)
@@ -154,12 +154,12 @@ def hashed_position(identity: str) -> int:
     return int.from_bytes(hashlib.sha256(identity.encode()).digest()) % (1 << 52) + 1
 
 
-def selection(values: Iterable[T] | None) -> Callable[[T], bool]:
+def selection[T](values: Iterable[T] | None) -> Callable[[T], bool]:
     """Return a test for these positions or topics of dead letters; None selects all."""
     return (lambda _: True) if values is None else frozenset(values).__contains__
 
 
-async def take(letters: AsyncIterator[T], limit: int) -> list[T]:
+async def take[T](letters: AsyncIterator[T], limit: int) -> list[T]:
     """Return the first `limit` letters."""
     found: list[T] = []
     async for letter in letters:

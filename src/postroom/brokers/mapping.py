@@ -51,8 +51,8 @@ def is_binary(data: bytes) -> bool:
 
 def set_received_fields(
     headers: dict[str, str],
-    typed_headers: Mapping[str, "Value"],
-    properties: Mapping[str, "Value"] = NO_HEADERS,
+    typed_headers: Mapping[str, Value],
+    properties: Mapping[str, Value] = NO_HEADERS,
 ) -> None:
     """Store these broker fields in the headers, in place of any that the sender has put there."""
     headers.pop(FIELDS, None)

@@ -42,7 +42,7 @@ class Snapshot:
                 )
                 for one in json.loads(self.data)
             ]
-        except (ValueError, TypeError, KeyError, OverflowError):
+        except ValueError, TypeError, KeyError, OverflowError:
             return []
         return [one for one in found if one.until > self.now]
 

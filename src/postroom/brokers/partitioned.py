@@ -12,7 +12,7 @@ from collections import deque
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from dataclasses import replace
-from typing import Generic, TypeVar
+from typing import TypeVar
 
 from postroom._internal.clock import SystemClock
 from postroom._internal.tasks import timeout_after, wait_at_most
@@ -96,7 +96,7 @@ class PartitionReader(BufferedSubscription[D]):
         return delivery
 
 
-class PartitionedSubscription(BufferedSubscription[D], Generic[D]):
+class PartitionedSubscription[D](BufferedSubscription[D]):
     """Delivers from its partitions in turn, with one prefetch limit for all of them."""
 
     def __init__(

@@ -3,14 +3,14 @@
 import asyncio
 from abc import ABC, abstractmethod
 from collections.abc import Coroutine
-from typing import Any, Generic, Self, TypeVar
+from typing import Any, Self, TypeVar
 
 from postroom.errors import BrokerUnavailable
 
 D = TypeVar("D")
 
 
-class BufferedSubscription(ABC, Generic[D]):
+class BufferedSubscription[D](ABC):
     """Iterates over deliveries until it is closed. Raises BrokerUnavailable after `fail`.
 
     A driver fills `_ready` and sets `_changed`. Flow control and redelivery are its own.

@@ -35,5 +35,5 @@ def user_name() -> str | None:
     """Return the login name of the user who runs the command, if there is one."""
     try:
         return getpass.getuser()
-    except (KeyError, OSError, ImportError):  # Windows has no pwd module
+    except KeyError, OSError, ImportError:  # Windows has no pwd module
         return None

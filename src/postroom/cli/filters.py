@@ -124,7 +124,7 @@ def parse_rate(text: str) -> float:
     number, slash, unit = text.lower().partition("/")
     try:
         rate = float(number) / _SECONDS[unit.strip() if slash else "s"]
-    except (ValueError, KeyError):
+    except ValueError, KeyError:
         rate = 0
     if not 0 < rate < math.inf:
         raise InvalidUsage(

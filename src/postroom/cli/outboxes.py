@@ -9,7 +9,7 @@ maps each name to its result, with a nullable `error`.
 import asyncio
 from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
-from typing import Any, Generic, TypeVar
+from typing import Any, TypeVar
 
 import typer
 
@@ -33,7 +33,7 @@ NO_OUTBOX = "it lists no outbox, so no database was examined"
 
 
 @dataclass(slots=True)
-class Results(Generic[T]):
+class Results[T]:
     """What a command did on each outbox, by name."""
 
     done: dict[str, T] = field(default_factory=dict)
@@ -57,7 +57,7 @@ class Results(Generic[T]):
             raise typer.Exit(max(int(one.code) for one in failures))
 
 
-async def on_each(
+async def on_each[T](
     outboxes: Outboxes, work: Callable[[Postroom], Awaitable[T]], names: Iterable[str] | None = None
 ) -> Results[T]:
     """Work on these outboxes or all, a few at a time; a store is open only during its work."""
@@ -79,7 +79,9 @@ async def on_each(
     return results
 
 
-async def on_member(member: Member, work: Callable[[Postroom], Awaitable[T]]) -> T | CommandFailed:
+async def on_member[T](
+    member: Member, work: Callable[[Postroom], Awaitable[T]]
+) -> T | CommandFailed:
     """Open the member, do the work and close it; an error is returned."""
     try:
         return await work(await member.__aenter__())
@@ -97,7 +99,7 @@ def discovery_failures(host: AnyApp) -> list[CommandFailed]:
     return [InvalidUsage(why) for why in outboxes_of(host).problems.values()]
 
 
-def outboxes_by_item(items: Mapping[str, Iterable[T]]) -> dict[T, list[str]]:
+def outboxes_by_item[T](items: Mapping[str, Iterable[T]]) -> dict[T, list[str]]:
     """Return the names of the outboxes that have each item, so that it is printed only once."""
     found: dict[T, list[str]] = {}
     for name, own in items.items():

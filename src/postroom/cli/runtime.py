@@ -275,7 +275,7 @@ async def opened_all(
             yield outboxes
 
 
-async def _starting(step: Awaitable[T], *, service: bool) -> T:
+async def _starting[T](step: Awaitable[T], *, service: bool) -> T:
     """Await a step of the start; a service that is told to stop meanwhile exits with 0."""
     if not service:
         return await step
@@ -438,7 +438,7 @@ async def logging_summaries(observer: LogObserver) -> AsyncIterator[None]:
         yield
 
 
-def run(work: Coroutine[object, object, T], loop: LoopFactory | None = _COMMAND_LOOP) -> T:
+def run[T](work: Coroutine[object, object, T], loop: LoopFactory | None = _COMMAND_LOOP) -> T:
     """Run a command's work on an event loop of its own.
 
     Ctrl-C, SIGTERM and SIGHUP cancel it, so that it cleans up; the exit code is 128 + the signal.

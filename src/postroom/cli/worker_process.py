@@ -76,7 +76,7 @@ class Launcher:
     @asynccontextmanager
     async def started(
         self, *, inherited: Sequence[int] = (), **options: object
-    ) -> AsyncIterator["WorkerProcess"]:
+    ) -> AsyncIterator[WorkerProcess]:
         """Run a worker with these file descriptors and options; kill it when the block ends."""
         parent_end, worker_end = socket.socketpair()
         reader, writer = await asyncio.open_connection(sock=parent_end, limit=_MAX_HEARTBEAT)

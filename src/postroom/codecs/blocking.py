@@ -52,14 +52,14 @@ _CLIENT_MODULES = frozenset(
 )
 
 
-async def decode_in_thread(work: Callable[[], T], codecs: Sequence[Codec]) -> T:
+async def decode_in_thread[T](work: Callable[[], T], codecs: Sequence[Codec]) -> T:
     """Like `in_thread`, for work that may call any of these codecs."""
     timeout = max(codec.decode_timeout for codec in codecs)
     servers = " or ".join(dict.fromkeys(codec.server_label for codec in codecs))
     return await in_thread(work, timeout.total_seconds(), servers)
 
 
-async def in_thread(
+async def in_thread[T](
     work: Callable[[], T], timeout: float = TIMEOUT_SECONDS, server: str = _DEFAULTS.server_label
 ) -> T:
     """Return the result of the work, which sees this context. Raises CodecUnavailable."""

@@ -121,7 +121,7 @@ def _decoded(codec: Codec, decode: Callable[..., object], *arguments: object) ->
     handled = sys.exception()
     try:
         return decode(*arguments)
-    except (Undecodable, UnknownType):
+    except Undecodable, UnknownType:
         raise
     except Exception as error:
         if codec.blocking and (outage := outage_in(error, handled, codec.server_label)):

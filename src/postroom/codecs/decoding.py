@@ -49,7 +49,7 @@ _plain_data = msgspec.json.Decoder(float_hook=str).decode
 """Keeps every digit of a number."""
 
 
-def decode(message: Message, cls: type[T], *, max_bytes: int = MAX_DECOMPRESSED) -> T:
+def decode[T](message: Message, cls: type[T], *, max_bytes: int = MAX_DECOMPRESSED) -> T:
     """Return the payload decoded as `cls`; `bytes` returns it unchanged, for any content type.
 
     An older revision passes through the class's upcasters first. Unknown fields are ignored. A
@@ -62,7 +62,7 @@ def decode(message: Message, cls: type[T], *, max_bytes: int = MAX_DECOMPRESSED)
     return decode_event(message, cls, max_bytes, exact=False)
 
 
-def decode_event(message: Message, cls: type[T], max_bytes: int, *, exact: bool) -> T:
+def decode_event[T](message: Message, cls: type[T], max_bytes: int, *, exact: bool) -> T:
     """Like `decode`; with `exact`, JSON that does not fit the class is not converted."""
     if cls is bytes:
         return cast("T", message.payload)
@@ -91,7 +91,7 @@ def decode_event(message: Message, cls: type[T], max_bytes: int, *, exact: bool)
         raise _failure(message, cls, error, received, known) from error
 
 
-def _read(
+def _read[T](
     payload: bytes, message: Message, cls: type[T], revisions: _Revisions, *, exact: bool = False
 ) -> T:
     """Read plain JSON. Unless `exact`, what does not fit the class is unwrapped or converted."""
@@ -142,7 +142,7 @@ def _failure(
     return Undecodable(f"{message.type} as {cls.__qualname__}: {detail}{fix}")
 
 
-def _read_with_codec(
+def _read_with_codec[T](
     codec: Codec, message: Message, cls: type[T], revisions: _Revisions, *, exact: bool
 ) -> T:
     """Convert what the codec returns to the class."""
@@ -172,7 +172,7 @@ def _read_with_codec(
         raise
 
 
-def _read_foreign(
+def _read_foreign[T](
     message: Message, cls: type[T], revisions: _Revisions, max_bytes: int, *, exact: bool
 ) -> T:
     """Convert another system's payload to plain JSON, and read it or the event inside it."""

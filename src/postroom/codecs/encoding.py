@@ -39,7 +39,7 @@ class PutOptions(TypedDict, total=False):
     A prebuilt `Message` takes only `properties`, `unique` and `unique_for`.
     """
 
-    type: "type | str | None"
+    type: type | str | None
     """The `@message` class or type name, for an event that has none (a TypedDict or dict).
     With a class, the event None is a tombstone."""
     id: str | UUID | int | None
@@ -265,7 +265,7 @@ def _no_topic(_name: str) -> str:
 _declared_type = lru_cache(maxsize=1024)(message_type)
 
 
-def _described(event: object, named: "type | str | None") -> tuple[MessageType, Any]:
+def _described(event: object, named: type | str | None) -> tuple[MessageType, Any]:
     """Return the type's description, and what to decode the payload as."""
     if isinstance(named, str):
         declared = message_type(type(event))

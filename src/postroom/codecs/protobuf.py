@@ -38,6 +38,6 @@ def loaded_class(name: str) -> type | None:
 
     try:
         descriptor = descriptor_pool.Default().FindMessageTypeByName(name)
-    except (KeyError, UnicodeError):
+    except KeyError, UnicodeError:
         return None
     return message_factory.GetMessageClass(descriptor)

@@ -28,9 +28,9 @@ class DecimalPaths:
     """The Decimal positions in a JSON value. Mutable, because a recursive model forms a cycle."""
 
     here: bool = False
-    members: dict[str, "DecimalPaths"] = field(default_factory=dict)
-    values: "DecimalPaths | None" = None
-    items: "DecimalPaths | None" = None
+    members: dict[str, DecimalPaths] = field(default_factory=dict)
+    values: DecimalPaths | None = None
+    items: DecimalPaths | None = None
 
 
 def decimal_paths(schema: _Schema) -> DecimalPaths | None:

@@ -82,7 +82,7 @@ def _checked_payload(event: object, cls: Any) -> bytes:
     try:
         same = event == back if comparable else plain(event) == plain(back)
         same = same or _content(event) == _content(back)
-    except (ArithmeticError, TypeError, ValueError, RecursionError):  # as for a signaling NaN
+    except ArithmeticError, TypeError, ValueError, RecursionError:  # as for a signaling NaN
         same = False
     if not same:
         raise InvalidMessage(_explain(event, None, _changed_part(event, back)))
@@ -95,7 +95,7 @@ def is_same_content(value: object, decoded: object) -> bool:
     """Return whether a value has survived its round trip."""
     try:
         return value == decoded or _content(value) == _content(decoded)
-    except (ArithmeticError, TypeError, ValueError, RecursionError):
+    except ArithmeticError, TypeError, ValueError, RecursionError:
         return False
 
 

@@ -51,7 +51,7 @@ async def require(connection: AsyncSqliteConnection) -> None:
 
 def aiosqlite_transactions(
     path: str | PathLike[str], **arguments: Any
-) -> "Callable[[], AbstractAsyncContextManager[aiosqlite.Connection]]":
+) -> Callable[[], AbstractAsyncContextManager[aiosqlite.Connection]]:
     """Return a function that opens a transaction on the database file, for `async with`.
 
     Each `async with begin() as connection:` commits at the end and rolls back on an error. It uses

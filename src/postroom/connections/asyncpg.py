@@ -114,7 +114,7 @@ def asyncpg_transactions(
     *,
     patience: timedelta = _ACQUIRE_TIMEOUT,
     **options: Any,
-) -> "Callable[[], AbstractAsyncContextManager[asyncpg.Connection]]":
+) -> Callable[[], AbstractAsyncContextManager[asyncpg.Connection]]:
     """Return a function that opens a transaction on a pooled connection, for `async with`.
 
     Each `async with begin() as connection:` commits at the end, rolls back on an error, and returns
@@ -159,7 +159,7 @@ def _check_options(options: dict[str, Any]) -> None:
 class PooledTransaction:
     """The block of one transaction, from taking a connection to returning it."""
 
-    def __init__(self, pools: "Pools", patience: timedelta, options: dict[str, Any]) -> None:
+    def __init__(self, pools: Pools, patience: timedelta, options: dict[str, Any]) -> None:
         """`options` are passed to `connection.transaction`."""
         self._pools = pools
         self._patience = patience
@@ -294,7 +294,7 @@ async def _rolled_back(connection: Any, transaction: Any) -> bool:
             return False
         async with timeout_after(_CLOSE_TIMEOUT):
             await transaction.rollback()
-    except (OSError, InterfaceError, InternalClientError, PostgresError):
+    except OSError, InterfaceError, InternalClientError, PostgresError:
         # The pool detaches a lost connection from its proxy, which then rejects every call.
         with suppress(InterfaceError):
             connection.terminate()

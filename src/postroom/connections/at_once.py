@@ -7,13 +7,13 @@ suspends, so it completes on its first step, in the caller's thread.
 from collections.abc import Coroutine
 from contextlib import AbstractAsyncContextManager, AbstractContextManager
 from types import TracebackType
-from typing import Any, Generic, TypeVar
+from typing import Any, TypeVar
 
 T = TypeVar("T")
 T_co = TypeVar("T_co", covariant=True)
 
 
-def at_once(work: Coroutine[Any, Any, T]) -> T:
+def at_once[T](work: Coroutine[Any, Any, T]) -> T:
     """Run the coroutine and return its result; raise RuntimeError if it suspends."""
     try:
         work.send(None)
@@ -24,7 +24,7 @@ def at_once(work: Coroutine[Any, Any, T]) -> T:
     raise RuntimeError("synchronous code awaited something that needs an event loop")
 
 
-class AtOnce(AbstractContextManager[T_co], Generic[T_co]):
+class AtOnce[T_co](AbstractContextManager[T_co]):
     """Adapts an async context manager for use in a `with` statement."""
 
     def __init__(self, block: AbstractAsyncContextManager[T_co]) -> None:
@@ -45,7 +45,7 @@ class AtOnce(AbstractContextManager[T_co], Generic[T_co]):
         return at_once(self._block.__aexit__(kind, error, traceback))
 
 
-class Awaited(AbstractAsyncContextManager[T_co], Generic[T_co]):
+class Awaited[T_co](AbstractAsyncContextManager[T_co]):
     """Adapts a sync context manager for use in an `async with` statement."""
 
     def __init__(self, block: AbstractContextManager[T_co]) -> None:

@@ -37,7 +37,7 @@ _FORWARDING_MODULES = frozenset(
 """Their callers are the ones that must await."""
 
 
-def must_await(method: F) -> F:
+def must_await[F: Callable[..., Coroutine[Any, Any, Any]]](method: F) -> F:
     """Report the call site if a coroutine of this method never starts."""
     return cast("F", _Method(method))
 

@@ -30,7 +30,7 @@ def note_own_connection(connection: Any, **_: object) -> None:
     opened_by[connection] = threading.get_ident()
 
 
-def with_call_scope(begin: B, open_call: OpenCall) -> B:
+def with_call_scope[B](begin: B, open_call: OpenCall) -> B:
     """Return `begin`, whose consumers then run such handlers in the block of `open_call`."""
     setattr(begin, _ATTRIBUTE, open_call)
     return begin

@@ -81,7 +81,7 @@ class SyncClient(NamedTuple):
     flush: Callable[[Any], bool] | None = None
     """Writes a session's pending changes; False if the transaction may have failed unnoticed."""
 
-    def awaited(self) -> "AsyncClient":
+    def awaited(self) -> AsyncClient:
         """Return this client with an async interface that never suspends."""
         own = self.own_savepoint
 

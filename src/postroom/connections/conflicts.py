@@ -28,7 +28,7 @@ def conflict_delay(error: BaseException, tries: int, seconds: float) -> float | 
     return _BACKOFF.delay(tries).total_seconds()
 
 
-async def persistently_async(work: Callable[[], Awaitable[R]], clock: Clock) -> R:
+async def persistently_async[R](work: Callable[[], Awaitable[R]], clock: Clock) -> R:
     """Run `work` and return its result, retrying it after a transaction conflict.
 
     It runs at most eight times, and is not retried after three seconds; the last error is raised. A
@@ -47,7 +47,7 @@ async def persistently_async(work: Callable[[], Awaitable[R]], clock: Clock) -> 
         await clock.sleep(pause)
 
 
-def persistently(work: Callable[[], R], sleep: Callable[[float], object] = time.sleep) -> R:
+def persistently[R](work: Callable[[], R], sleep: Callable[[float], object] = time.sleep) -> R:
     """Run `work`, retrying it after a transaction conflict, as `persistently_async` does."""
     clock = SystemClock()
     tries, began = 0, clock.elapsed()

@@ -36,7 +36,7 @@ CLIENT_PACKAGES = {
 _TRUSTED_PACKAGES = {"postroom", "django", *CLIENT_PACKAGES}
 
 
-def unwrapped(connection: T) -> T:
+def unwrapped[T](connection: T) -> T:
     """Return the connection behind transparent proxies, such as those of tracing libraries."""
     cls: type = type(connection)
     if client_name(cls):

@@ -98,7 +98,7 @@ def ignore_last_commit(session: Session) -> None:
 
 class _Call(NamedTuple):
     put: LatePut
-    task: "ref[asyncio.Task[Any]] | None"
+    task: ref[asyncio.Task[Any]] | None
     savepoint: SessionTransaction | None
     capture: Capture | None
     handled: BaseException | None
@@ -257,7 +257,7 @@ def _is_ours(frame: FrameType) -> bool:
 
 
 def _is_unwinding(
-    tasks: Iterable["asyncio.Task[Any] | None"], handled: Sequence[BaseException | None]
+    tasks: Iterable[asyncio.Task[Any] | None], handled: Sequence[BaseException | None]
 ) -> bool:
     """Return whether the close is due to an exception, which a greenlet or task does not see."""
     error = sys.exception()
@@ -275,7 +275,7 @@ async def _current_exception() -> BaseException | None:
     return sys.exception()
 
 
-def _exception_in_exit(task: "asyncio.Task[Any] | None") -> BaseException | None:
+def _exception_in_exit(task: asyncio.Task[Any] | None) -> BaseException | None:
     """Return the exception with which the task leaves an `async with`; another task closes."""
     awaited: object = None if task is None else task.get_coro()
     while (frame := getattr(awaited, "cr_frame", None)) is not None:

@@ -11,7 +11,7 @@ from contextlib import (
     asynccontextmanager,
     suppress,
 )
-from typing import Any, Generic, NamedTuple, TypeVar, cast, overload
+from typing import Any, NamedTuple, TypeVar, cast, overload
 
 from postroom.connections import mysql
 from postroom.connections.at_once import AtOnce
@@ -43,7 +43,7 @@ class _Idle(NamedTuple):
             _INHERITED.append(self.connection)
 
 
-class MysqlTransactions(Generic[B_co]):
+class MysqlTransactions[B_co]:
     """Opens transactions, and keeps as many connections as were in use at one time."""
 
     def __init__(self, connect: Callable[[], Any]) -> None:
@@ -148,13 +148,13 @@ class _Block:
 
 
 @overload
-def mysql_transactions(
+def mysql_transactions[A: AsyncMysqlConnection](
     connect: Callable[[], Awaitable[A]],
 ) -> MysqlTransactions[AbstractAsyncContextManager[A]]: ...
 
 
 @overload
-def mysql_transactions(
+def mysql_transactions[C: MysqlConnection](
     connect: Callable[[], C],
 ) -> MysqlTransactions[AbstractContextManager[C]]: ...
 

@@ -106,13 +106,13 @@ def reported_setting(connection: Any, setting: str) -> str | None:
 
 
 @overload
-def psycopg_transactions(
+def psycopg_transactions[C: PsycopgConnection](
     pool: PsycopgPool[C],
 ) -> Callable[[], AbstractContextManager[C]]: ...
 
 
 @overload
-def psycopg_transactions(
+def psycopg_transactions[A: AsyncPsycopgConnection](
     pool: AsyncPsycopgPool[A],
 ) -> Callable[[], AbstractAsyncContextManager[A]]: ...
 

@@ -333,7 +333,7 @@ def joined_connection(caller: Caller | AsyncCaller) -> Connection | None:
     return opened.pop() if len(opened) == 1 else None
 
 
-def begin_immediately(engine: EngineType) -> EngineType:
+def begin_immediately[EngineType: Engine | AsyncEngine](engine: EngineType) -> EngineType:
     """Make every transaction of an SQLite engine begin with BEGIN IMMEDIATE; return the engine.
 
     Otherwise the driver defers BEGIN until the first write. A savepoint opened before that commits
@@ -559,7 +559,7 @@ def _peek_autocommit(driver: Any) -> object:
     """Read the mode from this thread, as SQLAlchemy's default for files allows; else None."""
     try:
         return driver._conn.autocommit  # noqa: SLF001
-    except (AttributeError, sqlite3.ProgrammingError):
+    except AttributeError, sqlite3.ProgrammingError:
         return None  # the write at the commit repeats the check
 
 

@@ -211,7 +211,7 @@ class SqliteTransactions(Forkable):
             raise
         self._locked_since = None
 
-    def _commit(self, pooled: "_Pooled") -> None:
+    def _commit(self, pooled: _Pooled) -> None:
         if not pooled.ours:  # a forked child is leaving a block that its parent entered
             raise InheritedTransaction(self.database)
         pooled.connection.execute("COMMIT")
@@ -227,7 +227,7 @@ class SqliteTransactions(Forkable):
                 self._idle.remove(pooled)
                 pooled.connection.close()
 
-    def _take(self) -> "_Pooled":
+    def _take(self) -> _Pooled:
         """Return an idle connection to the file currently at the path, or open a new one."""
         file_id = file_id_of(self.database)
         if file_id is None and self._file_id is not None:

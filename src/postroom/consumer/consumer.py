@@ -59,7 +59,7 @@ class Consumer(ConsumerOptions):
             self._stepping = None
 
 
-def _load_runtime() -> "type[Runtime]":
+def _load_runtime() -> type[Runtime]:
     """Import it late, because a process that only declares its consumers needs none of it."""
     with delaying_forks():
         from postroom.consumer.runtime import Runtime  # noqa: PLC0415

@@ -5,7 +5,7 @@ import hashlib
 from collections.abc import Awaitable, Callable, Coroutine, Sequence
 from contextlib import nullcontext
 from dataclasses import dataclass, field
-from typing import TYPE_CHECKING, Any, Generic, NoReturn, TypeVar, Unpack
+from typing import TYPE_CHECKING, Any, NoReturn, TypeVar, Unpack
 
 from postroom._derived_ids import MOVED_FROM
 from postroom.chain import OUTBOX
@@ -73,7 +73,7 @@ class _BaseContext:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Context(_BaseContext, Generic[S]):
+class Context[S: SyncConnection](_BaseContext):
     """The open transaction and the message, for a handler that is a plain function."""
 
     connection: S = field(repr=False)
@@ -91,7 +91,7 @@ class Context(_BaseContext, Generic[S]):
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class AsyncContext(_BaseContext, Generic[A]):
+class AsyncContext[A: AsyncConnection](_BaseContext):
     """The open transaction and the message, for a handler that is a coroutine function."""
 
     connection: A = field(repr=False)
@@ -240,7 +240,7 @@ class _BaseBatchContext:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class BatchContext(_BaseBatchContext, Generic[S]):
+class BatchContext[S: SyncConnection](_BaseBatchContext):
     """The open transaction and the messages, for a sync batch handler."""
 
     connection: S = field(repr=False)
@@ -250,7 +250,7 @@ class BatchContext(_BaseBatchContext, Generic[S]):
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class AsyncBatchContext(_BaseBatchContext, Generic[A]):
+class AsyncBatchContext[A: AsyncConnection](_BaseBatchContext):
     """The open transaction and the messages, for an async batch handler."""
 
     connection: A = field(repr=False)

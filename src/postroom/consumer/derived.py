@@ -89,7 +89,7 @@ def introduce_consumer(consumer: ConsumerOptions, broker: object) -> None:
         broker.know_topics(consumer.topics, group=consumer.group)
 
 
-def failure_policy(consumer: ConsumerOptions) -> "FailurePolicy":
+def failure_policy(consumer: ConsumerOptions) -> FailurePolicy:
     """Return how the consumer handles failures."""
     from postroom.consumer.failures import FailurePolicy  # noqa: PLC0415 - only for running
 

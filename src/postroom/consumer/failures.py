@@ -97,7 +97,7 @@ class FailurePolicy:
         """Whether a dead message blocks the later messages of its key."""
         return self.on_dead == "park"
 
-    def for_message(self, message: Message, handlers: Handlers) -> "FailurePolicy":
+    def for_message(self, message: Message, handlers: Handlers) -> FailurePolicy:
         """Return the policy with the options of the message's task, if it is a call."""
         task = handlers.matcher.task_of(message)
         if task is None and not handlers.lacks_task(message):

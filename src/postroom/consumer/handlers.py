@@ -74,13 +74,13 @@ class Handlers:
         registration = self.find(message) if self.skips_inbox else None
         return registration is None or registration.inbox or self._needs_inbox(message)
 
-    def with_inbox_for(self, needs_inbox: Callable[[Message], bool]) -> "Handlers":
+    def with_inbox_for(self, needs_inbox: Callable[[Message], bool]) -> Handlers:
         """Return the same handlers, with inbox rows for these messages despite `inbox=False`."""
         handlers = copy.copy(self)
         handlers._needs_inbox = needs_inbox  # noqa: SLF001 - a copy of this object
         return handlers
 
-    def without_inbox(self) -> "Handlers":
+    def without_inbox(self) -> Handlers:
         """Return the same handlers with `inbox=False`."""
         handlers = copy.copy(self)
         handlers.skips_inbox = True
@@ -91,7 +91,7 @@ class Handlers:
             handlers.matcher.add(registration)
         return handlers
 
-    def without_ticks(self) -> "Handlers":
+    def without_ticks(self) -> Handlers:
         """Return the same handlers, for a consumer that puts no further ticks."""
         handlers = copy.copy(self)
         handlers.puts_ticks = False
@@ -104,7 +104,7 @@ class Handlers:
         names = [kind.name for kind in declared if kind.sensitive]
         return names + [name for name, task in self.tasks.items() if task.sensitive]
 
-    def of_tenant(self, tenant: str) -> "Handlers":
+    def of_tenant(self, tenant: str) -> Handlers:
         """Return the same handlers, for the topics of this tenant."""
         handlers = copy.copy(self)
         handlers.matcher = copy.copy(self.matcher)

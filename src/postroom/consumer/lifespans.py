@@ -33,18 +33,18 @@ _Lifespan = Callable[[], Any]
 _LOG = logging.getLogger("postroom")
 _FORM = "write a function without parameters that has one `yield`, where the consumers run"
 _lifespans: list[_Lifespan] = []
-_runs: dict[asyncio.AbstractEventLoop, "_Run"] = {}
+_runs: dict[asyncio.AbstractEventLoop, _Run] = {}
 """By event loop, because an async client belongs to the loop that has opened it."""
 
 
 @overload
-def worker_lifespan(
+def worker_lifespan[T](
     function: Callable[[], AsyncIterator[T]], /
 ) -> Callable[[], AbstractAsyncContextManager[T]]: ...
 
 
 @overload
-def worker_lifespan(
+def worker_lifespan[T](
     function: Callable[[], Iterator[T]], /
 ) -> Callable[[], AbstractContextManager[T]]: ...
 

@@ -116,7 +116,7 @@ def _object(name: str | None, kind: str, schema: str | None) -> tuple[str, str |
 def _default_schema() -> str | None:
     try:
         return context.get_context().dialect.default_schema_name
-    except (NameError, AttributeError):  # `compare_metadata` was called without an env.py
+    except NameError, AttributeError:  # `compare_metadata` was called without an env.py
         return "public"
 
 

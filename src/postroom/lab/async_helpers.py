@@ -49,7 +49,7 @@ async def run_shielded(work: Callable[[], None]) -> None:
 
 
 @asynccontextmanager
-async def connected(client: C) -> AsyncIterator[C]:
+async def connected[C: Store | Broker](client: C) -> AsyncIterator[C]:
     """Open a store or a broker, and close it after the block."""
     await client.open()
     try:

@@ -76,7 +76,7 @@ _S = TypeVar("_S", bound=_Server)
 
 
 @asynccontextmanager
-async def running_server(
+async def running_server[S: _Server](
     manifest: CleanupManifest, name: str, pid_files: Sequence[str], create: Callable[[Path], _S]
 ) -> AsyncIterator[_S]:
     """Start a server in a new folder, and remove it after the block or if the lab is killed."""
@@ -133,7 +133,7 @@ def _stop_server(home: Path, pid_file: str) -> None:
     try:
         pid = int((home / pid_file).read_text().split()[0])
         files = [Path(f"/proc/{pid}/{name}").read_bytes() for name in ("cmdline", "environ")]
-    except (OSError, ValueError, IndexError):
+    except OSError, ValueError, IndexError:
         return
     if not any(str(home).encode() in content for content in files):
         return

@@ -168,7 +168,7 @@ async def _retry(setup: Callable[[], Awaitable[None]]) -> None:
     while True:
         try:
             return await setup()
-        except (BrokerUnavailable, StoreUnavailable, Unavailable, OSError):
+        except BrokerUnavailable, StoreUnavailable, Unavailable, OSError:
             if time.monotonic() > deadline:
                 raise
         await asyncio.sleep(_PAUSE)

@@ -54,7 +54,7 @@ async def served(address: str, routes: Routes) -> AsyncIterator[str]:
             writer.write(await _respond(request, routes))
             async with timeout_after(_TIMEOUT):
                 await writer.drain()
-        except (OSError, EOFError, TimeoutError, asyncio.LimitOverrunError):
+        except OSError, EOFError, TimeoutError, asyncio.LimitOverrunError:
             return
         finally:
             responding.discard(task)

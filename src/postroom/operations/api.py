@@ -650,7 +650,7 @@ class Operations:
         )
 
 
-def _complete(listing: Listing[T]) -> Sequence[T]:
+def _complete[T](listing: Listing[T]) -> Sequence[T]:
     """Return the items, unless a database was left out."""
     for warning in listing.warnings:
         if warning.code == "store_unreachable":

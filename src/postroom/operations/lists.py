@@ -9,7 +9,7 @@ from collections.abc import Awaitable, Callable, Mapping, Sequence
 from dataclasses import dataclass, replace
 from datetime import datetime
 from itertools import islice
-from typing import Generic, TypeVar
+from typing import TypeVar
 
 from postroom._internal.arguments import check_arguments
 from postroom._internal.clock import to_micros
@@ -47,7 +47,7 @@ _Rows = Mapping[Place, Entry | None]
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Listing(Generic[T]):
+class Listing[T]:
     """One page of a list."""
 
     items: Sequence[T]

@@ -32,7 +32,7 @@ class Payload:
     decoding_error: str = ""
 
     @classmethod
-    def of(cls, message: Message) -> "Payload":
+    def of(cls, message: Message) -> Payload:
         """Return the payload to display; that of a sensitive message has no data."""
         if is_sensitive(message):
             return cls(b"", message.content_type, is_hidden=True)
@@ -110,7 +110,7 @@ def _indented(text: str) -> str:
 def _is_portable_json(text: str) -> bool:
     try:
         json.loads(text, parse_float=_finite, parse_constant=_finite)
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         return False
     depths = accumulate(map(_STEPS.__getitem__, _NOT_BRACKETS.sub("", text)))
     return max(depths, default=0) <= _MAX_DEPTH

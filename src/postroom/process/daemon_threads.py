@@ -11,7 +11,7 @@ from typing import Any, TypeVar
 T = TypeVar("T")
 
 
-def thread_queue() -> "SimpleQueue[Any]":
+def thread_queue() -> SimpleQueue[Any]:
     """Return a queue for the current kind of threads; gevent may patch both after our import."""
     return SimpleQueue() if inspect.isbuiltin(threading.get_ident) else queue.SimpleQueue()
 

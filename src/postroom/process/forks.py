@@ -54,7 +54,7 @@ def file_id_of(path: str | PathLike[str]) -> FileId:
     """Return the file's identity, which changes when another file replaces it."""
     try:
         found = Path(path).stat()
-    except (OSError, ValueError):
+    except OSError, ValueError:
         return None
     return found.st_dev, found.st_ino
 

@@ -38,7 +38,7 @@ class Step:
         """Whether the round found nothing to do."""
         return not (self.read or self.ready)
 
-    def __add__(self, other: "Step") -> "Step":
+    def __add__(self, other: Step) -> Step:
         """Return the sum of the counts."""
         return Step(
             read=self.read + other.read,

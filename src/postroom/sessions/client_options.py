@@ -169,7 +169,7 @@ class _MysqlConnector:
             raise self._dbapi.OperationalError(_MYSQL_TLS_ERROR, reason)
         return connection
 
-    def _prefer_tls(self, connect: _Connect, url: "Url") -> Any:
+    def _prefer_tls(self, connect: _Connect, url: Url) -> Any:
         if self._offers_tls and "unix_socket" not in url.options:
             try:
                 return connect(**self._tls_arguments(url))
@@ -179,7 +179,7 @@ class _MysqlConnector:
         self._offers_tls = True  # if this fails, the server may have begun to require it
         return connect()
 
-    def _arguments(self, url: "Url", given: Mapping[str, Any]) -> dict[str, Any]:
+    def _arguments(self, url: Url, given: Mapping[str, Any]) -> dict[str, Any]:
         arguments = _without_options(given, self._url, keep=_MYSQL_OPTIONS[self._client])
         arguments.pop("ssl", None)  # SQLAlchemy gathers the TLS files there
         if "unix_socket" in url.options:
@@ -190,7 +190,7 @@ class _MysqlConnector:
             arguments |= dict.fromkeys(url.enabled, True)
         return arguments
 
-    def _tls_arguments(self, url: "Url") -> dict[str, Any]:
+    def _tls_arguments(self, url: Url) -> dict[str, Any]:
         if self._client == "mysqldb":
             return _mysqlclient_tls(url)
         if self._client == "pymysql" and url.ssl_mode == "disabled":
@@ -206,7 +206,7 @@ def _close_aiomysql(client: Any) -> None:
         writer.transport.abort()
 
 
-def _mysqlclient_tls(url: "Url") -> dict[str, Any]:
+def _mysqlclient_tls(url: Url) -> dict[str, Any]:
     """Its C library takes files instead of a context."""
     if url.ssl_mode == "disabled":
         return {"ssl_mode": "DISABLED"}

@@ -218,7 +218,7 @@ def engine_for(
         url = url.set(drivername=f"{backend}+{client}".rstrip("+")).difference_update_query(options)
         new_engine = _sqlite_engine if backend == "sqlite" else _server_engine
         return new_engine(url, engine_options), options
-    except (ArgumentError, ValueError):  # their text may have the password
+    except ArgumentError, ValueError:  # their text may have the password
         raise SettingsError(
             "from_url() takes a SQLAlchemy URL, such as sqlite:///shop.db or "
             "postgresql://user:password@host/shop; write several PostgreSQL hosts as "

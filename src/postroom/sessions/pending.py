@@ -106,9 +106,9 @@ class PendingMessages:
             item.owner = outer
         self._move_rows(savepoint, outer)
 
-    def adopt_recorded(self, inner: "PendingMessages", savepoint: SessionTransaction) -> None:
+    def adopt_recorded(self, inner: PendingMessages, savepoint: SessionTransaction) -> None:
         """Take over the collected events of a commit that only has released a savepoint."""
-        for item in inner._items:  # noqa: SLF001
+        for item in inner._items:
             if item.source is not None:
                 item.owner = item.written_in = savepoint
                 self._items.append(item)

@@ -71,7 +71,7 @@ _sqlite_readers = WeakKeyDictionary[SessionTransaction, int]()
 
 
 class _Thread(threading.local):
-    busy: "threading.Lock | None" = None
+    busy: threading.Lock | None = None
 
 
 _thread = _Thread()
@@ -90,7 +90,7 @@ class _Use(NamedTuple):
     worker: object
     """A result of `current_worker`."""
     thread_id: int
-    lock: "threading.Lock | None"
+    lock: threading.Lock | None
     """That of `thread_lock`, if the thread has one."""
     message_type: str | None
 
@@ -194,7 +194,7 @@ class UsedSessions:
 
 
 def _unless_busy(
-    busy: "threading.Lock | None", change: Callable[[Session], None], session: Session
+    busy: threading.Lock | None, change: Callable[[Session], None], session: Session
 ) -> None:
     """A pool's thread may already run other work, with the same thread-local session."""
     if busy is None:
@@ -312,7 +312,7 @@ def changes_at_close(session: Session) -> set[str]:
     return changes
 
 
-def _warn_of_unknown(writes: "Writes") -> None:
+def _warn_of_unknown(writes: Writes) -> None:
     warn_once(type_title(writes.message_type or "a batch"), _UNKNOWN, _UNKNOWN_FIX)
 
 
@@ -327,7 +327,7 @@ def _pending_changes(session: Session) -> set[str]:
     return changes
 
 
-def _writes_of(session: Session) -> dict[Connection, "Writes"]:
+def _writes_of(session: Session) -> dict[Connection, Writes]:
     connections = connections_of(session)
     return {connection: _writes[connection] for connection in connections if connection in _writes}
 

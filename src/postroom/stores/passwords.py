@@ -20,7 +20,7 @@ class Login(str):  # noqa: SLOT000 - it has an attribute
 class UrlWithLogin(str):  # noqa: SLOT000 - it has an attribute
     """A store's URL that carries a `LoginSource` through the settings."""
 
-    login: "LoginSource"
+    login: LoginSource
 
 
 @dataclass(frozen=True, slots=True)

@@ -207,7 +207,7 @@ def queued_row(row: Sequence[Any]) -> QueuedRow:
     seq, message_id, state, headers_text = map(text_of, row)
     try:
         headers = _headers(headers_text)
-    except (ValueError, TypeError, RecursionError):
+    except ValueError, TypeError, RecursionError:
         headers = NO_HEADERS
     return QueuedRow(seq, message_id, State(state), headers)
 
@@ -254,7 +254,7 @@ def replayed_column(stored: str | bytes, *, was_handled: bool) -> str | None:
     """Like `replayed`, for the `headers` column; None if it stays as it is."""
     try:
         headers = _headers(text_of(stored))
-    except (ValueError, TypeError):
+    except ValueError, TypeError:
         return None  # a dead row may be unreadable
     changed = replayed(headers, was_handled=was_handled)
     return None if changed == headers else _headers_text(changed)
@@ -280,7 +280,7 @@ def _headers(text: str) -> Mapping[str, str]:
 def _moment_or_none(value: Any) -> datetime | None:
     try:
         return from_micros(value)
-    except (ValueError, TypeError, OverflowError, OSError):
+    except ValueError, TypeError, OverflowError, OSError:
         return None
 
 

@@ -52,7 +52,7 @@ def decode_all(records: Iterable[tuple[str, datetime]], now: datetime) -> list[W
         try:
             worker = _build(Worker, json.loads(text), seen_at)
             is_overdue = abs((now - seen_at).total_seconds()) > worker.valid_seconds
-        except (ValueError, TypeError, AttributeError, OverflowError):
+        except ValueError, TypeError, AttributeError, OverflowError:
             continue  # another program wrote it; the next heartbeat replaces it
         if worker.is_alive and is_overdue:
             worker = replace(worker, state="lost")
@@ -71,7 +71,7 @@ def lost_with_key(workers: Iterable[Worker], key: str) -> list[str]:
     ]
 
 
-def _build(kind: type[T], members: Mapping[str, Any], seen_at: datetime) -> T:
+def _build[T](kind: type[T], members: Mapping[str, Any], seen_at: datetime) -> T:
     values: dict[str, Any] = {}
     for name in members.keys() & {field.name for field in fields(cast("Any", kind))}:
         value = members[name]

@@ -9,7 +9,6 @@ from typing import (
     TYPE_CHECKING,
     Any,
     Concatenate,
-    Generic,
     ParamSpec,
     Protocol,
     Self,
@@ -47,7 +46,7 @@ class _HookWithContext(Protocol[P]):
     def __call__(self, context: Any, error: str, *args: P.args, **kwargs: P.kwargs) -> object: ...
 
 
-class BaseTask(Generic[P, R]):
+class BaseTask[**P, R]:
     """A task without `defer`, whose form depends on the framework."""
 
     def __init__(
@@ -241,6 +240,6 @@ class Task(BaseTask[P, R]):
             raise
 
 
-def registration_of(task: BaseTask[Any, Any]) -> "TaskRegistration":
+def registration_of(task: BaseTask[Any, Any]) -> TaskRegistration:
     """Return what the task was declared with."""
     return task._registration

@@ -433,7 +433,7 @@ def _is_tearing_down() -> bool:
     return not _UNITTEST_TEARDOWN.isdisjoint(callers)
 
 
-def _run_in_thread(work: Coroutine[Any, Any, T]) -> T:
+def _run_in_thread[T](work: Coroutine[Any, Any, T]) -> T:
     """Leave the caller's event loop alone, whether it runs or not."""
     __tracebackhide__ = True
 

@@ -18,7 +18,7 @@ class RetriesEndedError(WebhookFailed):
 
 
 def failure_of(
-    response: "Response", policy: RetryPolicy, *, attempt: int, age: timedelta
+    response: Response, policy: RetryPolicy, *, attempt: int, age: timedelta
 ) -> Exception:
     """Return the error that retries the webhook, or makes it a dead letter."""
     # The excerpt has its own line, so that dead letters are grouped by status.
@@ -28,7 +28,7 @@ def failure_of(
     backoff = policy.backoff.delay(attempt)
     try:
         requested = min(delay_of(response.retry_after), _MAX_RETRY_AFTER)
-    except (ValueError, OverflowError):
+    except ValueError, OverflowError:
         requested = backoff
     if policy.period is not None and requested > backoff:
         # The age alone would leave no retry for a webhook that was replayed or held for days.

@@ -160,6 +160,6 @@ def _require_match(given: Sequence[str], expected: Iterable[str]) -> None:
 def _fields(body: bytes) -> Mapping[str, Any]:
     try:
         document = json.loads(body)
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         return {}
     return document if isinstance(document, dict) else {}

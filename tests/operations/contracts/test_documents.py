@@ -277,7 +277,7 @@ def random_payloads(cls):
     def collect(data):
         try:
             payloads.append(encode(data.draw(events(cls)), type=cls).payload.decode())
-        except (InvalidMessage, ValueError, ArithmeticError):
+        except InvalidMessage, ValueError, ArithmeticError:
             return  # a validator or `put` refuses it
 
     collect()

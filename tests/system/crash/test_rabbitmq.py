@@ -235,7 +235,7 @@ _FROZEN = dedent("""
 
 
 @pytest.fixture
-def frozen(server: RabbitmqServer, broker: RabbitmqBroker) -> Iterator["subprocess.Popen[str]"]:
+def frozen(server: RabbitmqServer, broker: RabbitmqBroker) -> Iterator[subprocess.Popen[str]]:
     """A process that holds a message, and answers it when it hears that its time is over."""
     child = subprocess.Popen(
         [sys.executable, "-c", _FROZEN, server.url.partition("?")[0], broker._names.exchange],
@@ -249,7 +249,7 @@ def frozen(server: RabbitmqServer, broker: RabbitmqBroker) -> Iterator["subproce
 
 
 async def test_what_a_frozen_process_had_comes_to_another(
-    broker: RabbitmqBroker, frozen: "subprocess.Popen[str]"
+    broker: RabbitmqBroker, frozen: subprocess.Popen[str]
 ) -> None:
     """The server misses its heartbeats; when it thaws, its late answer is refused."""
     assert frozen.stdout is not None

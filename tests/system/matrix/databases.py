@@ -29,7 +29,7 @@ class Database(Protocol):
         """Ask on a connection of its own."""
         ...
 
-    def weak(self) -> AbstractContextManager["Weak"]:
+    def weak(self) -> AbstractContextManager[Weak]:
         """Give it with an outage to come."""
         ...
 

@@ -57,7 +57,7 @@ class ProcessRun:
             if self._pipe.poll(_GLANCE):
                 try:
                     self.said[self._pipe.recv()] += 1
-                except (EOFError, ConnectionResetError):
+                except EOFError, ConnectionResetError:
                     return True
         return True
 

@@ -803,7 +803,9 @@ def _change(before: Topic | None, after: Topic | None) -> str | None:
     return None if after.id in {before.id, ""} else "was deleted and recreated"
 
 
-async def _in_thread(function: Callable[[*Arguments], T], *arguments: *Arguments) -> T:
+async def _in_thread[*Arguments, T](
+    function: Callable[[*Arguments], T], *arguments: *Arguments
+) -> T:
     try:
         return await asyncio.to_thread(function, *arguments)
     except KafkaException as error:

@@ -368,7 +368,7 @@ def headers_of(read: Callable[[], Any]) -> Headers:
     """Return the headers from `read`, or an empty list if the client cannot decode them."""
     try:
         return [(str(name), _bytes(value)) for name, value in read() or ()]
-    except (UnicodeDecodeError, SystemError, TypeError, ValueError):
+    except UnicodeDecodeError, SystemError, TypeError, ValueError:
         return []
 
 
@@ -414,7 +414,7 @@ def _unpacked(reserved: Mapping[str, bytes], found: Mapping[str, bytes]) -> Mapp
     try:
         packed = json.loads(text)
         "".join([*packed, *packed.values()]).encode()
-    except (ValueError, TypeError, AttributeError, RecursionError):
+    except ValueError, TypeError, AttributeError, RecursionError:
         packed = {HEADERS: text}
     return {**packed, **_user_headers(found)}
 

@@ -9,7 +9,7 @@ Consumers need none of this, because their `close` destroys them.
 import _thread
 import weakref
 from contextlib import suppress
-from typing import Generic, TypeVar, cast
+from typing import TypeVar, cast
 
 from postroom.errors import BrokerUnavailable
 
@@ -19,7 +19,7 @@ _clients: dict[object, object] = {}
 """The only lasting reference to each client."""
 
 
-class Owner(Generic[T]):
+class Owner[T]:
     """Keeps a client until `destroy` is called or the owner is freed."""
 
     def __init__(self, client: T) -> None:

@@ -110,7 +110,7 @@ class PartitionerCheck:
             sample = self._sample(topic)
         except KafkaException as error:
             return not_compared(f"reading failed ({describe(error_of(error))})")
-        except (TimeoutError, BrokerUnavailable):
+        except TimeoutError, BrokerUnavailable:
             return not_compared("its records could not be read in time")
         return self._compare_sample(sample, topic)
 

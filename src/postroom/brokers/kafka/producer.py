@@ -174,13 +174,13 @@ class BatchProducer:
     def _flush(self, seconds: float) -> None:
         try:
             self._producer.flush(seconds)
-        except (KafkaException, SystemError):
+        except KafkaException, SystemError:
             self._mark_broken()
 
     def _poll(self, seconds: float) -> None:
         try:
             self._producer.poll(seconds)
-        except (KafkaException, SystemError):
+        except KafkaException, SystemError:
             self._mark_broken()
 
     def _mark_broken(self) -> None:

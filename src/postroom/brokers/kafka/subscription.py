@@ -116,7 +116,7 @@ class Subscription(AsyncIterator["KafkaDelivery"]):
         self._failure = self._failure or reason
         self._changed.set()
 
-    async def __anext__(self) -> "KafkaDelivery":
+    async def __anext__(self) -> KafkaDelivery:
         """Wait for the next message."""
         while True:
             if self._failure is not None:
@@ -129,7 +129,7 @@ class Subscription(AsyncIterator["KafkaDelivery"]):
                 return delivery
             await wait_at_most(self._changed.wait(), None if due is None else max(due, 0))
 
-    def _take(self) -> "tuple[KafkaDelivery | None, float | None]":
+    def _take(self) -> tuple[KafkaDelivery | None, float | None]:
         """Return the next delivery, or the seconds until the next retry is due."""
         now = time.monotonic()
         due: float | None = None
@@ -153,7 +153,7 @@ class Subscription(AsyncIterator["KafkaDelivery"]):
                     due = min(due or partition.next_due, partition.next_due)
         return None, None if due is None else due - now
 
-    def end(self, delivery: "KafkaDelivery", settle: Callable[[], None]) -> None:
+    def end(self, delivery: KafkaDelivery, settle: Callable[[], None]) -> None:
         """End a delivery by calling `settle` under the lock. Raises DeliveryLost."""
         with self.poller.lock:
             self._check(delivery)
@@ -163,7 +163,7 @@ class Subscription(AsyncIterator["KafkaDelivery"]):
                 self.poller.lock.notify_all()
         self._changed.set()
 
-    def check(self, delivery: "KafkaDelivery") -> None:
+    def check(self, delivery: KafkaDelivery) -> None:
         """Raise DeliveryLost if this consumer no longer owns the delivery."""
         with self.poller.lock:
             self._check(delivery)
@@ -176,7 +176,7 @@ class Subscription(AsyncIterator["KafkaDelivery"]):
             self.failed("the consumer did not poll within its session timeout")
         return partition.lost or partition.revoking
 
-    def _check(self, delivery: "KafkaDelivery") -> None:
+    def _check(self, delivery: KafkaDelivery) -> None:
         held = delivery in self._in_flight and delivery.partition.has(delivery.record)
         if self._closed or not held or self.poller.evicted:
             raise DeliveryLost("the group has given this delivery to another consumer")

@@ -313,7 +313,7 @@ class TopicAdmin:
             self._starting = asyncio.create_task(self._start())
         return await self._started(self._starting, timeout)
 
-    async def _started(self, starting: "asyncio.Task[str]", timeout: float) -> _Client:
+    async def _started(self, starting: asyncio.Task[str], timeout: float) -> _Client:
         await asyncio.wait((starting,), timeout=timeout)
         if self._client is None:
             reason = starting.result() if starting.done() else ""
@@ -336,7 +336,7 @@ class TopicAdmin:
             raise BrokerUnavailable(describe(error_of(error))) from error
 
     async def _await_result(
-        self, client: _Client, future: "Future[Any]", timeout: float
+        self, client: _Client, future: Future[Any], timeout: float
     ) -> KafkaError | None:
         """Wait for an admin request; return its error, or None if it succeeded.
 

@@ -36,7 +36,7 @@ class Subscription(AsyncIterator["MemoryDelivery"]):
         self._closed = False
         self._failure: BrokerUnavailable | None = None
 
-    async def __anext__(self) -> "MemoryDelivery":
+    async def __anext__(self) -> MemoryDelivery:
         """Wait for the next message."""
         while True:
             if self._failure is not None:
@@ -72,7 +72,7 @@ class Subscription(AsyncIterator["MemoryDelivery"]):
             self.group.requeue(pending)
         self._changed()
 
-    def end(self, delivery: "MemoryDelivery") -> Pending:
+    def end(self, delivery: MemoryDelivery) -> Pending:
         """End the delivery; raise DeliveryLost if this consumer no longer owns it."""
         pending = self._in_flight.pop(delivery, None)
         self._lost.discard(delivery)
@@ -81,7 +81,7 @@ class Subscription(AsyncIterator["MemoryDelivery"]):
             raise DeliveryLost("the broker has given this delivery to another consumer")
         return pending
 
-    def _take(self) -> "MemoryDelivery | None":
+    def _take(self) -> MemoryDelivery | None:
         if len(self._in_flight) + len(self._lost) >= self._prefetch:
             return None
         pending = self.group.take(

@@ -68,7 +68,7 @@ class FailureStore:
             # A recreated stream reuses sequence numbers.
             same = record.get("stamp") == metadata.timestamp
             return max(int(record["failed"]), 0) if same else 0
-        except (ValueError, TypeError, KeyError, AttributeError):
+        except ValueError, TypeError, KeyError, AttributeError:
             return 0
 
     async def record_failure(

@@ -200,7 +200,7 @@ class JetStream:
 def _error_number(reply: bytes) -> int | None:
     try:
         return int(json.loads(reply)["error"]["err_code"])
-    except (ValueError, TypeError, KeyError):
+    except ValueError, TypeError, KeyError:
         return None
 
 

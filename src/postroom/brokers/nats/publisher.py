@@ -122,7 +122,7 @@ class _Call:
         self,
         first: int,
         outgoing: Sequence[Outgoing],
-        done: "asyncio.Future[None]",
+        done: asyncio.Future[None],
         latest: float,
         on_duplicate: OnDuplicate,
         *,
@@ -284,7 +284,7 @@ class Publisher:
                 call.done.set_result(None)
 
     async def _check(
-        self, call: _Call, position: int, sequence: int, previous: "asyncio.Task[None] | None"
+        self, call: _Call, position: int, sequence: int, previous: asyncio.Task[None] | None
     ) -> None:
         """Resolve a duplicate. It stays in flight meanwhile, so the rest of its key waits."""
         # One at a time: each check reads a whole message, and replacements must keep their order.

@@ -141,7 +141,7 @@ class Subscription(BufferedSubscription["NatsDelivery"]):
             connection = await self._client.connection()
             connection.write(b"".join(_ack_command(one, NAK) for one in held))
 
-    def _next(self) -> "NatsDelivery | None":
+    def _next(self) -> NatsDelivery | None:
         while self._ready and self._ready[0] not in self._unknown:
             if self._ready[0].lost:
                 self._drop_lost()
@@ -160,16 +160,16 @@ class Subscription(BufferedSubscription["NatsDelivery"]):
 
     # Delivery callbacks
 
-    def has_revoked(self, delivery: "NatsDelivery") -> bool:  # noqa: ARG002 - for `Partition`
+    def has_revoked(self, delivery: NatsDelivery) -> bool:  # noqa: ARG002 - for `Partition`
         """Whether it has ended. If one overdue delivery were skipped, later ones would pass it."""
         return self.closed
 
-    def untrack(self, delivery: "NatsDelivery") -> None:
+    def untrack(self, delivery: NatsDelivery) -> None:
         """Stop counting a delivery as in flight, and pull another."""
         self._in_flight.discard(delivery)
         self._schedule_pull()
 
-    def requeue(self, delivery: "NatsDelivery") -> None:
+    def requeue(self, delivery: NatsDelivery) -> None:
         """Redeliver a message locally, ahead of all later ones.
 
         After a `-NAK`, the messages that the server has already sent would overtake it.
@@ -179,7 +179,7 @@ class Subscription(BufferedSubscription["NatsDelivery"]):
         self._ready.insert(at, redelivery)
         self._changed.set()
 
-    async def acknowledge(self, delivery: "NatsDelivery", ack: bytes) -> None:
+    async def acknowledge(self, delivery: NatsDelivery, ack: bytes) -> None:
         """Send an acknowledgement, and wait for the server's confirmation.
 
         Any connection will do, because JetStream acknowledges messages, not deliveries.
@@ -207,7 +207,7 @@ class Subscription(BufferedSubscription["NatsDelivery"]):
             self._accept(NatsDelivery(self, arrived, metadata))
             self._schedule_pull()  # one request may be limited to less than the prefetch
 
-    def _accept(self, delivery: "NatsDelivery") -> None:
+    def _accept(self, delivery: NatsDelivery) -> None:
         metadata = delivery.metadata
         self._ready.append(delivery)
         if (metadata.delivered > 1 or metadata.sequence in self._failed_before) and not self.closed:
@@ -215,7 +215,7 @@ class Subscription(BufferedSubscription["NatsDelivery"]):
             self._spawn(self._tasks, self._look_up(delivery))
         self._changed.set()
 
-    async def _look_up(self, delivery: "NatsDelivery") -> None:
+    async def _look_up(self, delivery: NatsDelivery) -> None:
         """Look up a delivery's failed attempts; later messages wait until that is done."""
         delivery.failures = await self.failure_store.failures(delivery.metadata)
         self._unknown.discard(delivery)
@@ -281,7 +281,7 @@ async def require_streams(api: JetStream, names: Names) -> None:
             raise TopologyMissing(f"the stream {stream!r} does not exist; {APPLY}")
 
 
-def _ack_command(delivery: "NatsDelivery", ack: bytes) -> bytes:
+def _ack_command(delivery: NatsDelivery, ack: bytes) -> bytes:
     return b"PUB %b %d\r\n%b\r\n" % (delivery.arrived.reply, len(ack), ack)
 
 
@@ -368,13 +368,13 @@ class NatsDelivery:
         """Record that an in-progress acknowledgement was sent."""
         self._extended_at = _CLOCK.elapsed()
 
-    def deliver(self) -> "NatsDelivery":
+    def deliver(self) -> NatsDelivery:
         """Mark the delivery as in flight, and return it."""
         self._open = True
         self._subscription.track(self)
         return self
 
-    def redelivery(self) -> "NatsDelivery":
+    def redelivery(self) -> NatsDelivery:
         """Return a redelivery of the same message."""
         other = NatsDelivery(self._subscription, self.arrived, self.metadata)
         other.failures, other._redelivered, other._extended_at = (

@@ -45,7 +45,7 @@ class Names:
         """The stream to which the consumers belong."""
         return self.source.stream or self.stream
 
-    def split(self, partitions: int | None) -> list["Names"]:
+    def split(self, partitions: int | None) -> list[Names]:
         """Return the names of each partition; without partitions, only the plain names."""
         numbers = [None] if partitions is None else range(partitions)
         return [replace(self, partition=number, partitions=partitions) for number in numbers]

@@ -120,7 +120,7 @@ class Bindings:
             for marker in markers if len(markers) > 1 else ():
                 await self._succeed(declare_marker(marker))
             yield
-        except (SettingsError, BrokerUnavailable):
+        except SettingsError, BrokerUnavailable:
             with suppress(BrokerUnavailable, ChannelLost):
                 await self._delete(markers)
             raise

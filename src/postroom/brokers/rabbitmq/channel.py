@@ -32,7 +32,7 @@ class ChannelOwner(Protocol):
     def write(self, data: bytes) -> None:
         """Send bytes."""
 
-    def forget(self, channel: "Channel") -> None:
+    def forget(self, channel: Channel) -> None:
         """Free a closed channel's number for reuse."""
 
     def abort(self, reason: str) -> None:
@@ -136,7 +136,7 @@ class Channel:
         self._missing = 0
         self._body: list[bytes] = []
 
-    def begin(self, method: Frame) -> "asyncio.Future[Frame]":
+    def begin(self, method: Frame) -> asyncio.Future[Frame]:
         """Send a method and return a future for its reply, which may fail with ChannelLost."""
         future: asyncio.Future[Frame] = asyncio.get_running_loop().create_future()
         future.add_done_callback(discard_error)
@@ -167,7 +167,7 @@ class Channel:
             with suppress(ChannelLost):
                 await asyncio.shield(closing)
 
-    def drop(self) -> "asyncio.Future[Frame] | None":
+    def drop(self) -> asyncio.Future[Frame] | None:
         """Start closing; return a future for `close-ok`, or None if already closed."""
         if self.ended is not None:
             return None

@@ -141,7 +141,7 @@ class Membership:
                 self._send(self._outgoing, _LEFT)
             self._outgoing.drop()
 
-    def leave(self) -> "asyncio.Future[Frame] | None":
+    def leave(self) -> asyncio.Future[Frame] | None:
         """Withdraw, and start closing; return a future for the broker's confirmation."""
         self.withdraw()
         incoming, self._incoming = self._incoming, None

@@ -102,7 +102,7 @@ async def _is_up(node: AmqpUrl, until: float) -> bool:
     try:
         async with timeout_at(until):
             transport, _ = await loop.create_connection(asyncio.Protocol, node.host, node.port)
-    except (OSError, ValueError, RuntimeError):  # the last from uvloop
+    except OSError, ValueError, RuntimeError:  # the last from uvloop
         return False
     transport.close()
     return True

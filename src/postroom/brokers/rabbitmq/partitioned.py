@@ -54,7 +54,7 @@ _CLOSE_TIMEOUT = 5.0
 class _Partition(Subscription):
     """The subscription to one partition's queue."""
 
-    def __init__(self, owner: "PartitionedSubscription", number: int) -> None:
+    def __init__(self, owner: PartitionedSubscription, number: int) -> None:
         super().__init__(
             owner.names, owner.group, self._publish_copy, owner.prefetch_record(number), number
         )

@@ -84,7 +84,7 @@ class _Batch:
     __slots__ = ("_index", "done", "first", "low", "missing", "outgoing", "results", "returned")
 
     def __init__(
-        self, first: int, outgoing: Sequence[Outgoing], done: "asyncio.Future[None]"
+        self, first: int, outgoing: Sequence[Outgoing], done: asyncio.Future[None]
     ) -> None:
         self.first = first
         self.outgoing = outgoing

@@ -178,13 +178,13 @@ class Subscription(BufferedSubscription["RabbitmqDelivery"]):
         self._unsorted = False
         self._changed.set()
 
-    def untrack(self, delivery: "RabbitmqDelivery") -> None:
+    def untrack(self, delivery: RabbitmqDelivery) -> None:
         """Stop counting a delivery as in flight, which makes room for a buffered one."""
         super().untrack(delivery)
         if self._ready:
             self._changed.set()
 
-    def _next(self) -> "RabbitmqDelivery | None":
+    def _next(self) -> RabbitmqDelivery | None:
         while self._ready and not self._unsorted and len(self._in_flight) < self._prefetch:
             delivery = self._ready.pop(0)
             if (move := delivery.move_if_untimely()) is None:
@@ -192,7 +192,7 @@ class Subscription(BufferedSubscription["RabbitmqDelivery"]):
             self._spawn(self._moves, move)
         return None
 
-    def requeue(self, delivery: "RabbitmqDelivery") -> None:
+    def requeue(self, delivery: RabbitmqDelivery) -> None:
         """Redeliver a message locally, ahead of all later ones.
 
         A requeue in RabbitMQ would put it behind the prefetched messages and count as a failure.
@@ -356,7 +356,7 @@ class RabbitmqDelivery:
         """Ignore RabbitMQ's redelivered flag, because the message was only prefetched before."""
         self._redelivered = False
 
-    def redelivery(self) -> "RabbitmqDelivery":
+    def redelivery(self) -> RabbitmqDelivery:
         """Return a redelivery of the same message."""
         other = RabbitmqDelivery(self._subscription, self._content)
         other._redelivered = True

@@ -52,7 +52,7 @@ class Options:
     connect_timeout: timedelta
     sentinels: Sentinels | None = None
 
-    def with_sentinels(self) -> "Options":
+    def with_sentinels(self) -> Options:
         """Return the options with new `sentinels`, if the URL names any; the caller closes them."""
         if not isinstance(self.url, SentinelUrl):
             return self
@@ -369,7 +369,7 @@ async def _is_closed(connection: RedisConnection) -> bool:
         await asyncio.sleep(0)
     try:
         return not connection.is_connected or bool(await can_read())
-    except (RedisError, OSError):
+    except RedisError, OSError:
         return True
 
 

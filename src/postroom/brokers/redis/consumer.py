@@ -379,7 +379,7 @@ class AckBatcher:
                 await self._flush_topic(topic, pairs)
 
     async def _flush_topic(
-        self, topic: str, pairs: list[tuple[bytes, "asyncio.Future[bool]"]]
+        self, topic: str, pairs: list[tuple[bytes, asyncio.Future[bool]]]
     ) -> None:
         try:
             answers = await self._consumer.ack(topic, [entry for entry, _ in pairs])

@@ -223,7 +223,7 @@ class Publisher:
         messages: Sequence[Message],
         written: list[Outgoing],
         todo: list[Outgoing],
-        batch: "Batch",
+        batch: Batch,
         layouts: Mapping[str, int],
     ) -> list[Outgoing]:
         """Return `todo` for new layouts, with the keyed messages that went to a wrong partition.
@@ -244,7 +244,7 @@ class Publisher:
         return [encode(old) for old in (*misplaced, *todo)]
 
     def _encode_all(
-        self, messages: Sequence[Message], batch: "Batch", layouts: Mapping[str, int]
+        self, messages: Sequence[Message], batch: Batch, layouts: Mapping[str, int]
     ) -> list[Outgoing]:
         found = []
         for position, message in enumerate(messages):
@@ -311,7 +311,7 @@ class Publisher:
         return len(parts), b"".join(map(bulk, parts))
 
     async def _send(
-        self, part: list[Outgoing], batch: "Batch", until: float
+        self, part: list[Outgoing], batch: Batch, until: float
     ) -> tuple[list[Outgoing], dict[str, int]]:
         """Send one transaction and record its results.
 
@@ -341,7 +341,7 @@ class Publisher:
         return self._record_results(part, replies[:count], batch), current
 
     def _broken(
-        self, part: list[Outgoing], broken: ConnectionBroken, batch: "Batch"
+        self, part: list[Outgoing], broken: ConnectionBroken, batch: Batch
     ) -> list[Outgoing]:
         replies = broken.replies
         done = len(part) + 2
@@ -370,7 +370,7 @@ class Publisher:
         return []
 
     def _record_results(
-        self, part: list[Outgoing], replies: list[Reply], batch: "Batch"
+        self, part: list[Outgoing], replies: list[Reply], batch: Batch
     ) -> list[Outgoing]:
         last = len(part) + 1
         queued, executed, confirms = replies[1:last], replies[last], replies[last + 1 :]
@@ -391,7 +391,7 @@ class Publisher:
             return part
         return self._discarded(part, queued, executed, batch)
 
-    def _record_result(self, one: Outgoing, reply: Reply, batch: "Batch", missing: str) -> None:
+    def _record_result(self, one: Outgoing, reply: Reply, batch: Batch, missing: str) -> None:
         if isinstance(reply, bytes) and b"-" in reply:
             batch.sent(one, missing)
         elif reply is None and batch.destination:
@@ -415,7 +415,7 @@ class Publisher:
             batch.refuse(one.position, RefusedForNow(f"the server refused it: {text}"))
 
     def _discarded(
-        self, part: list[Outgoing], queued: Iterable[Reply], executed: Reply, batch: "Batch"
+        self, part: list[Outgoing], queued: Iterable[Reply], executed: Reply, batch: Batch
     ) -> list[Outgoing]:
         """Record the results of a transaction that did not run; return the messages to resend."""
         resend: list[Outgoing] = []

@@ -107,7 +107,7 @@ class Subscription(BufferedSubscription["RedisDelivery"]):
                 await self.consumer.gap(topic).keep()
             if self._active:
                 await self.consumer.lease_active(end=True)
-        except (BrokerUnavailable, GroupMissing):
+        except BrokerUnavailable, GroupMissing:
             return  # other consumers claim the entries when the lease expires
 
     async def freeze(self) -> None:
@@ -118,7 +118,7 @@ class Subscription(BufferedSubscription["RedisDelivery"]):
         if tasks:
             await asyncio.wait(tasks)
 
-    def _next(self) -> "RedisDelivery | None":
+    def _next(self) -> RedisDelivery | None:
         while self._ready and len(self._in_flight) < self._prefetch:
             if self._is_stale():
                 # No heartbeat for a whole lease: first check which entries we still own.
@@ -137,12 +137,12 @@ class Subscription(BufferedSubscription["RedisDelivery"]):
         """Whether it has lost all its entries; a late heartbeat may still find that it has not."""
         return self.closed
 
-    def untrack(self, delivery: "RedisDelivery") -> None:
+    def untrack(self, delivery: RedisDelivery) -> None:
         """Stop counting the delivery as in flight."""
         self._in_flight.discard(delivery)
         self._freed()
 
-    async def requeue(self, delivery: "RedisDelivery") -> bool:
+    async def requeue(self, delivery: RedisDelivery) -> bool:
         """Requeue the delivery locally, ahead of later entries; return whether we own it."""
         entry = delivery.entry
         may_be_lost = self._is_stale() or not self._may_read()
@@ -195,7 +195,7 @@ class Subscription(BufferedSubscription["RedisDelivery"]):
         for entry in others:
             await self.consumer.ack(entry.topic, [entry.id])
 
-    def _buffer(self, deliveries: Iterable["RedisDelivery"]) -> None:
+    def _buffer(self, deliveries: Iterable[RedisDelivery]) -> None:
         for delivery in deliveries:
             insort(self._ready, delivery, key=lambda one: one.entry.order)
         self._changed.set()
@@ -317,7 +317,7 @@ class Subscription(BufferedSubscription["RedisDelivery"]):
         except GroupMissing:
             await self._restore()
 
-    def _stopped(self, task: "asyncio.Task[None]") -> None:
+    def _stopped(self, task: asyncio.Task[None]) -> None:
         if not task.cancelled() and (error := task.exception()) is not None:
             self.fail(f"receiving failed: {error!r}")
 
@@ -395,7 +395,7 @@ class RedisDelivery:
         self._subscription.track(self)
         return self
 
-    def redelivery(self) -> "RedisDelivery":
+    def redelivery(self) -> RedisDelivery:
         """Return a redelivery of the same entry."""
         other = RedisDelivery(self._subscription, self.entry)
         other.redelivered = True

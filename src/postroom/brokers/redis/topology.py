@@ -36,7 +36,7 @@ class Names:
     source: Source = DEFAULT_SOURCE
     """A stream that it names is the only topic, and has no prefix."""
 
-    def split(self, partitions: int | None) -> list["Names"]:
+    def split(self, partitions: int | None) -> list[Names]:
         """Return the names of each partition; without partitions, only the plain names."""
         numbers = [None] if partitions is None else range(partitions)
         return [replace(self, partition=number, partitions=partitions) for number in numbers]

@@ -158,7 +158,7 @@ def _pop_timeout(query: dict[str, str]) -> timedelta | None:
     text = query.pop("socket_connect_timeout", "")
     try:
         return timedelta(seconds=float(text)) if text else None
-    except (ValueError, OverflowError):
+    except ValueError, OverflowError:
         raise ValueError("socket_connect_timeout must be a number of seconds") from None
 
 

@@ -9,7 +9,7 @@ from collections.abc import AsyncIterator, Awaitable, Coroutine
 from contextlib import asynccontextmanager, suppress
 from dataclasses import dataclass
 from functools import cached_property
-from typing import Any, Generic, TypeVar
+from typing import Any, TypeVar
 
 import certifi
 from azure.core.exceptions import AzureError
@@ -47,10 +47,10 @@ class Options:
     """An emulator's HTTP port."""
 
 
-class Link(Generic[H]):
+class Link[H: (ServiceBusSender, ServiceBusReceiver)]:
     """A sender or receiver."""
 
-    def __init__(self, sdk: H, namespace: "Namespace") -> None:
+    def __init__(self, sdk: H, namespace: Namespace) -> None:
         self.sdk: H = sdk
         self.closed = False
         self._namespace = namespace
@@ -121,7 +121,7 @@ class Link(Generic[H]):
             writer.transport.abort()
 
 
-async def _cancel(task: "asyncio.Future[Any]") -> None:
+async def _cancel(task: asyncio.Future[Any]) -> None:
     while task.cancel():
         await asyncio.wait((task,), timeout=_CLOSE_TIMEOUT / 2)
 

@@ -110,7 +110,7 @@ async def _read(
 
 
 @asynccontextmanager
-async def _open(namespace: Namespace, source: Source) -> AsyncIterator["_Queue"]:
+async def _open(namespace: Namespace, source: Source) -> AsyncIterator[_Queue]:
     now = asyncio.get_running_loop().time
     until, link = now() + namespace.timeout, None
     async with AsyncExitStack() as stack:

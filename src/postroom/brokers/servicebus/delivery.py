@@ -18,7 +18,7 @@ class ServiceBusDelivery:
         self,
         locked: Locked,
         receiver: Receiver,
-        done: Callable[["ServiceBusDelivery"], None],
+        done: Callable[[ServiceBusDelivery], None],
         delivery_limit: int | None,
     ) -> None:
         """Take the message; `done` is called when the consumer has answered."""

@@ -8,7 +8,7 @@ from collections.abc import AsyncIterable, Awaitable, Callable
 from contextlib import suppress
 from dataclasses import dataclass
 from http import HTTPStatus
-from typing import TYPE_CHECKING, Any, TypeAlias, TypeVar
+from typing import TYPE_CHECKING, Any, TypeVar
 
 from azure.core.exceptions import ResourceNotFoundError
 
@@ -24,7 +24,7 @@ if TYPE_CHECKING:
     from azure.servicebus.aio.management import ServiceBusAdministrationClient
 
 T = TypeVar("T")
-Request: TypeAlias = Callable[["ServiceBusAdministrationClient"], Awaitable[T]]
+type Request[T] = Callable[["ServiceBusAdministrationClient"], Awaitable[T]]
 
 BASIC = "Basic"
 _PAUSES = (0.2, 0.5, 1.0, 2.0)
@@ -82,7 +82,7 @@ class Management:
     async def entity(self, name: str, *, is_queue: bool) -> Entity | None:
         """Return the queue or topic of this name; `is_queue` is what it is expected to be."""
 
-        async def read(sdk: "ServiceBusAdministrationClient") -> Entity:
+        async def read(sdk: ServiceBusAdministrationClient) -> Entity:
             first, second = (sdk.get_queue, sdk.get_topic)[:: 1 if is_queue else -1]
             try:
                 return Entity(is_queue, await first(name))
@@ -105,7 +105,7 @@ class Management:
     async def active_messages(self, source: Source) -> int:
         """Return the number of unsettled messages, without dead letters."""
 
-        async def read(sdk: "ServiceBusAdministrationClient") -> int | None:
+        async def read(sdk: ServiceBusAdministrationClient) -> int | None:
             if source.is_queue:
                 return (await sdk.get_queue_runtime_properties(source.topic)).active_message_count
             counts = await sdk.get_subscription_runtime_properties(
@@ -148,11 +148,11 @@ class Management:
             raise
 
     async def list_of(
-        self, what: str, pages: Callable[["ServiceBusAdministrationClient"], AsyncIterable[T]]
+        self, what: str, pages: Callable[[ServiceBusAdministrationClient], AsyncIterable[T]]
     ) -> list[T]:
         """Read all pages of a listing; empty if its parent does not exist."""
 
-        async def read(sdk: "ServiceBusAdministrationClient") -> list[T]:
+        async def read(sdk: ServiceBusAdministrationClient) -> list[T]:
             return [one async for one in pages(sdk)]
 
         return await self.get(what, read) or []
@@ -224,7 +224,7 @@ class Management:
         way = "HTTPS (port 443)" if port is None else f"HTTP (the option management={port})"
         return BrokerUnavailable(f"{failed}; check that its management API is reachable by {way}")
 
-    async def _connect(self) -> "ServiceBusAdministrationClient":
+    async def _connect(self) -> ServiceBusAdministrationClient:
         options = self._namespace.options
         if options.address.emulator and options.management_port is None:
             raise ListingUnavailable(

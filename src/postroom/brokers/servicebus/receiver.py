@@ -51,7 +51,7 @@ class Owner(Protocol):
     prefetch: int
     """The maximum number of unsettled deliveries."""
 
-    def share(self, receiver: "Receiver") -> int:
+    def share(self, receiver: Receiver) -> int:
         """Return how many messages the receiver may hold, apart from delayed ones."""
         ...
 
@@ -67,7 +67,7 @@ class Owner(Protocol):
         """Open another receiver for a source without sessions, if the limit allows."""
         ...
 
-    def is_spare(self, receiver: "Receiver") -> bool:
+    def is_spare(self, receiver: Receiver) -> bool:
         """Return whether the receiver's source has another one."""
         ...
 
@@ -339,7 +339,7 @@ def lost() -> DeliveryLost:
     return DeliveryLost("its lock was lost or given up, so Service Bus delivers it again")
 
 
-def _resolve(settled: "asyncio.Future[None] | None", failure: Exception | None) -> None:
+def _resolve(settled: asyncio.Future[None] | None, failure: Exception | None) -> None:
     if settled is None or settled.done():
         return
     if failure is None:

@@ -270,7 +270,7 @@ class EmbeddedBroker:
             f"{self.path}: the write did not finish within the timeout", timed_out=True
         )
 
-    def _result(self, future: "asyncio.Future[None]") -> BrokerError | None:
+    def _result(self, future: asyncio.Future[None]) -> BrokerError | None:
         failure = future.exception()
         if failure is None:
             self._prune_if_due()
@@ -300,7 +300,7 @@ class EmbeddedBroker:
             with suppress(BrokerError):  # the deliveries are then requeued when the lease expires
                 await asyncio.shield(left)
 
-    def _requeue(self, subscription: Subscription) -> "asyncio.Future[None]":
+    def _requeue(self, subscription: Subscription) -> asyncio.Future[None]:
         others = (one for one in self._subscriptions if one is not subscription)
         self._subscriptions = tuple(others)
         return _wrapped(subscription.leave())
@@ -380,14 +380,14 @@ class EmbeddedBroker:
         work = partial(publisher.prune, low=low, cutoffs=cutoffs)
         worker.write(work, lock_timeout=self._lock_timeout).add_done_callback(self._pruned)
 
-    def _pruned(self, job: "Future[int | None]") -> None:
+    def _pruned(self, job: Future[int | None]) -> None:
         if job.cancelled() or job.exception() is not None:
             return  # the next periodic prune retries
         if (low := job.result()) is not None:
             self._prune(low)
 
 
-def _wrapped(job: "Future[T]") -> "asyncio.Future[T]":
+def _wrapped[T](job: Future[T]) -> asyncio.Future[T]:
     """Wrap the job in an asyncio future whose exception need not be retrieved."""
     future = asyncio.wrap_future(job)
     future.add_done_callback(discard_error)

@@ -54,7 +54,7 @@ class Subscription(AsyncIterator["EmbeddedDelivery"]):
         self._closed = False
         self._failure: BaseException | None = None
 
-    async def __anext__(self) -> "EmbeddedDelivery":
+    async def __anext__(self) -> EmbeddedDelivery:
         """Wait for the next message."""
         while True:
             if self._failure is not None:
@@ -95,9 +95,7 @@ class Subscription(AsyncIterator["EmbeddedDelivery"]):
         work = partial(deliveries.leave, consumer=self.consumer, unseen=tuple(self._ready))
         return self._worker.write(work, lock_timeout=self._lock_timeout)
 
-    async def settle(
-        self, delivery: "EmbeddedDelivery", work: Callable[[Connection], None]
-    ) -> None:
+    async def settle(self, delivery: EmbeddedDelivery, work: Callable[[Connection], None]) -> None:
         """End a delivery; the write completes even if the caller is cancelled."""
         future = asyncio.wrap_future(self._worker.write(work, lock_timeout=self._lock_timeout))
         future.add_done_callback(partial(self._settled, delivery))
@@ -106,7 +104,7 @@ class Subscription(AsyncIterator["EmbeddedDelivery"]):
         except OutcomeUnknown as unknown:
             raise BrokerUnavailable(unknown.reason) from unknown
 
-    def _settled(self, delivery: "EmbeddedDelivery", future: asyncio.Future[None]) -> None:
+    def _settled(self, delivery: EmbeddedDelivery, future: asyncio.Future[None]) -> None:
         if future.cancelled():
             return
         failure = future.exception()

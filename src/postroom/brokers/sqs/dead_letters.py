@@ -106,7 +106,7 @@ class _Letter:
     sent_at: int
     """By the service's clock, because those of two consumers may differ."""
     receipt: Receipt
-    reader: "_Reader"
+    reader: _Reader
 
 
 @dataclass(frozen=True, slots=True)

@@ -30,7 +30,7 @@ def admits(policy: str, queue_arn: str, topic_arn: str) -> bool | None:
     try:
         for statement in _as_list(json.loads(policy or "{}").get("Statement")):
             effects[statement["Effect"]].add(_applies(statement, queue_arn, topic_arn))
-    except (ValueError, LookupError, TypeError, AttributeError):
+    except ValueError, LookupError, TypeError, AttributeError:
         return None
     if True in effects["Deny"] or effects["Allow"] <= {False}:
         return False

@@ -130,13 +130,13 @@ class Subscription(BufferedSubscription["SqsDelivery"]):
             del self._groups[group.source, group.id]
         self._room_changed.set()
 
-    def untrack(self, delivery: "SqsDelivery") -> None:
+    def untrack(self, delivery: SqsDelivery) -> None:
         """Make room for another delivery."""
         super().untrack(delivery)
         self._changed.set()
         self._room_changed.set()
 
-    def _next(self) -> "SqsDelivery | None":
+    def _next(self) -> SqsDelivery | None:
         if not self._pollers:
             for source in self.receivers:
                 self._spawn(self._pollers, self._poll(source))

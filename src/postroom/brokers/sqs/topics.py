@@ -125,7 +125,7 @@ async def topic_limit(client: Client, name: str) -> int:
     arn = await client.topic_arn(name)
     try:
         reply = await client.call("sns:GetTopicAttributes", TopicArn=arn)
-    except (errors.AccessDenied, errors.NotFound):
+    except errors.AccessDenied, errors.NotFound:
         return mapping.TOPIC_BYTES
     return int(reply["Attributes"].get("MaximumMessageSize", mapping.TOPIC_BYTES))
 

@@ -27,7 +27,7 @@ from postroom.process.replacement import has_standby, owns_process
 
 PATIENCE = 900.0
 """Seconds for which a replacement that would interrupt long attempts is put off."""
-_in_process: "WeakSet[RunningAttempts]" = WeakSet()
+_in_process: WeakSet[RunningAttempts] = WeakSet()
 
 
 @dataclass(slots=True)

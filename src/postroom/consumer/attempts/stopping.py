@@ -53,7 +53,7 @@ from postroom.process.replacement import (
 
 _RETURN_WITHIN = 3.0
 """Seconds that a handler has to end after it was told, and again after it was interrupted."""
-_stopped: "list[HandlerStopper]" = []
+_stopped: list[HandlerStopper] = []
 """Those whose consumer has stopped before its handlers, in a worker process."""
 
 

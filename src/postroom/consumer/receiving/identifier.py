@@ -467,7 +467,7 @@ class Identifier:
         return fit_to_row(message, message_id or stored.id)
 
 
-def _try_rule(
+def _try_rule[T](
     errors: list[UnidentifiedError],
     find: Callable[[Delivery, Body], T],
     delivery: Delivery,

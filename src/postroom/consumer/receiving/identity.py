@@ -56,7 +56,7 @@ class IdentifiedDelivery:
         delivery: Delivery,
         message: Message,
         *,
-        requeued: "RequeuedIds | None" = None,
+        requeued: RequeuedIds | None = None,
     ) -> None:
         """Wrap `delivery`, which still does the acknowledging."""
         self.message = message

@@ -33,7 +33,7 @@ class ReadFromReplicaError(StoreUnavailable):
         )
 
 
-def on_primary(options: ConsumerOptions, work: Work[T]) -> Work[T]:
+def on_primary[T](options: ConsumerOptions, work: Work[T]) -> Work[T]:
     """Return `work`, preceded by a write that moves its transaction to the primary."""
 
     async def after_write(transaction: Transaction) -> T:

@@ -130,7 +130,7 @@ class Executor:
                     raise job.error
             else:
                 await self._threads.run(job)
-        except (HandlerTimeout, asyncio.CancelledError):
+        except HandlerTimeout, asyncio.CancelledError:
             await self._kill_queries(job.disconnected)
             raise
         except SettingsError:
@@ -163,7 +163,7 @@ class Executor:
         self._threads.close()
 
     async def _transact(
-        self, work: Work[T], cause: Message | None, span: ProcessSpan, job: "Job"
+        self, work: Work[T], cause: Message | None, span: ProcessSpan, job: Job
     ) -> T:
         """Begin, work and commit, in the job's task or thread."""
         clear_chain_block()
@@ -216,7 +216,7 @@ class Executor:
         self.must_confirm = True
         raise failure
 
-    def _begin(self, job: "Job") -> AbstractAsyncContextManager[Any]:
+    def _begin(self, job: Job) -> AbstractAsyncContextManager[Any]:
         block: Any = self.options.begin()
         may_be_trusted = self.options.confirm_commits is None and not self.must_confirm
         if may_be_trusted and not raises_commit_errors(block):
@@ -259,9 +259,7 @@ class Transaction:
 
     __slots__ = ("_executor", "_job", "_outbox", "connection", "has_handler", "joined", "scope")
 
-    def __init__(
-        self, executor: Executor, job: "Job", connection: Any, scope: ContextScope
-    ) -> None:
+    def __init__(self, executor: Executor, job: Job, connection: Any, scope: ContextScope) -> None:
         self._executor = executor
         self._job = job
         self.connection = connection
@@ -294,7 +292,7 @@ class Transaction:
             _scope=self.scope,
         )
 
-    def interruptible(self, registration: Registration | None = None) -> "Interruptible":
+    def interruptible(self, registration: Registration | None = None) -> Interruptible:
         """Return a block that raises on cancellation, or after this handler's timeout."""
         timeout = None
         if registration and (limit := registration.timeout or self._executor.options.timeout):
@@ -405,7 +403,7 @@ class TaskJob:
 
     __slots__ = ("_work", "block", "drivers", "error", "parent", "value")
 
-    def __init__(self, work: "Callable[[TaskJob], Awaitable[Any]]") -> None:
+    def __init__(self, work: Callable[[TaskJob], Awaitable[Any]]) -> None:
         self._work = work
         self.parent = asyncio.current_task()
         self.value: Any = None
@@ -486,7 +484,7 @@ Interruptible = TaskBlock | ThreadBlock
 
 
 @types.coroutine
-def _in_copied_context(steps: Coroutine[Any, Any, None]) -> Generator[Any, Any, None]:
+def _in_copied_context(steps: Coroutine[Any, Any, None]) -> Generator[Any, Any]:
     """Await the coroutine in this task, but hide the context variables it sets from later code."""
     context = copy_context()
     resume: Callable[[Any], Any] = steps.send

@@ -3,7 +3,7 @@
 import asyncio
 from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import dataclass, field
-from typing import Generic, TypeVar
+from typing import TypeVar
 
 from postroom._internal.tasks import wait_at_most
 
@@ -15,14 +15,14 @@ _MAX_WAIT = 0.05
 
 
 @dataclass(slots=True)
-class _Group(Generic[T]):
+class _Group[T]:
     items: list[T]
     ended: asyncio.Event = field(default_factory=asyncio.Event)
     hurried: asyncio.Event = field(default_factory=asyncio.Event)
     succeeded: bool = False
 
 
-class SharedStep(Generic[T]):
+class SharedStep[T]:
     """Runs a step once for all the items that arrive while its previous run lasts."""
 
     def __init__(self, step: Callable[[Sequence[T]], Awaitable[bool]]) -> None:

@@ -47,7 +47,7 @@ class ThreadJob:
 
     def __init__(
         self,
-        work: "Callable[[ThreadJob], Coroutine[Any, Any, Any]]",
+        work: Callable[[ThreadJob], Coroutine[Any, Any, Any]],
         variables: Context | None = None,
     ) -> None:
         """`work` must never suspend; by default it gets a copy of its thread's variables."""
@@ -241,7 +241,7 @@ class ThreadPool:
             raise error
         return job.value
 
-    def start(self, job: ThreadJob) -> "asyncio.Future[BaseException | None]":
+    def start(self, job: ThreadJob) -> asyncio.Future[BaseException | None]:
         """Start a job that has no transaction to roll back; the future's result is its error."""
 
         def end(_woken: object) -> None:

@@ -32,7 +32,7 @@ _log = logging.getLogger(__name__)
 class _Task:
     """A background task that waits for its database, and keeps its error instead of raising it."""
 
-    def __init__(self, name: str, run: Callable[["_Task"], Awaitable[None]]) -> None:
+    def __init__(self, name: str, run: Callable[[_Task], Awaitable[None]]) -> None:
         self.name = name
         self.stop = asyncio.Event()
         self.attempted = asyncio.Event()
@@ -56,7 +56,7 @@ class _Task:
         if not self._task.done():
             await self._task
 
-    async def _run(self, run: Callable[["_Task"], Awaitable[None]]) -> None:
+    async def _run(self, run: Callable[[_Task], Awaitable[None]]) -> None:
         try:
             for attempt in count(1):
                 try:

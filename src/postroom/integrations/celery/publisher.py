@@ -82,7 +82,7 @@ class Publisher:
                 client.drain_events(timeout=0.01)
         except TimeoutError:
             return client in self._blocked
-        except (OSError, AMQPError, MessageNacked):
+        except OSError, AMQPError, MessageNacked:
             return False
 
     def _reuse(self) -> Any:

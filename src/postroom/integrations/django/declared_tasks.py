@@ -93,11 +93,11 @@ class _Decorator(Protocol):
 
 
 @overload
-def task(function: WithContext[P, R], /) -> DjangoTask[P, R]: ...
+def task[**P, R](function: WithContext[P, R], /) -> DjangoTask[P, R]: ...
 
 
 @overload
-def task(function: Callable[P, R], /) -> DjangoTask[P, R]: ...
+def task[**P, R](function: Callable[P, R], /) -> DjangoTask[P, R]: ...
 
 
 @overload
@@ -146,7 +146,7 @@ def loaded_consumers() -> list[Consumer]:
     return [_current(consumer) for consumer in _consumers.values()]
 
 
-def _current(consumer: C) -> C | DjangoConsumer:
+def _current[C: Consumer](consumer: C) -> C | DjangoConsumer:
     """Return the consumer, or the project's own consumer `tasks` in place of the default."""
     if consumer.name != DEFAULT_CONSUMER:
         return consumer

@@ -97,9 +97,9 @@ def may_connect(alias: str) -> bool:
     try:
         connection.ensure_connection()
         connection.cursor().close()
-    except (AssertionError, RuntimeError):  # from Django and pytest-django
+    except AssertionError, RuntimeError:  # from Django and pytest-django
         return False
-    except (SynchronousOnlyOperation, Error):  # raised after the runner's check
+    except SynchronousOnlyOperation, Error:  # raised after the runner's check
         return True
     if was_closed:
         connection.close()

@@ -11,7 +11,7 @@ if TYPE_CHECKING:
 
 
 class _NoRows(models.Manager["DeadLetter"]):
-    def get_queryset(self) -> models.QuerySet["DeadLetter"]:
+    def get_queryset(self) -> models.QuerySet[DeadLetter]:
         # `dumpdata` also queries unmanaged models.
         return super().get_queryset().none()
 
@@ -19,12 +19,12 @@ class _NoRows(models.Manager["DeadLetter"]):
 class DeadLetter(models.Model):
     """Queries find nothing: the admin builds instances from the results of `Operations`."""
 
-    reference: "models.CharField[str, str]" = models.CharField(primary_key=True, max_length=200)
+    reference: models.CharField[str, str] = models.CharField(primary_key=True, max_length=200)
 
     objects = _NoRows()
 
     outbox: str
-    dead: "DeadMessage"
+    dead: DeadMessage
 
     class Meta:
         """The permissions are `view_deadletter`, `replay_deadletter` and `discard_deadletter`."""

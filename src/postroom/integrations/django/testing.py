@@ -51,7 +51,7 @@ def outbox_messages(*, using: str | None = None) -> list[Message]:
 
 
 @overload
-def outbox_events(kind: type[T], *, using: str | None = None) -> list[T]: ...
+def outbox_events[T](kind: type[T], *, using: str | None = None) -> list[T]: ...
 
 
 @overload

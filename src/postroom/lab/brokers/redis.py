@@ -162,7 +162,7 @@ class RedisShop(Proxyable):
             return [(at, fields) for at, fields in found]
 
     @contextmanager
-    def _requesting(self) -> Iterator["Redis"]:
+    def _requesting(self) -> Iterator[Redis]:
         try:
             yield self._client
         except RedisError as error:

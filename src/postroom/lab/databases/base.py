@@ -125,7 +125,7 @@ class Database(Protocol):
         """Run a statement in a transaction of its own; return how many rows it affected."""
         ...
 
-    def secondary(self) -> "Database":
+    def secondary(self) -> Database:
         """Return a database that can be written while a transaction is open in this one."""
         ...
 

@@ -154,7 +154,7 @@ class MysqlDatabase:
         with closing(self.connect()) as connection:
             return connection.run(sql, values)[1]
 
-    def secondary(self) -> "MysqlDatabase":
+    def secondary(self) -> MysqlDatabase:
         """Return self: the server allows concurrent writers."""
         return self
 

@@ -94,7 +94,7 @@ class PostgresqlDatabase:
         count: str = status.rpartition(" ")[2]
         return int(count)
 
-    def secondary(self) -> "PostgresqlDatabase":
+    def secondary(self) -> PostgresqlDatabase:
         """Return self: PostgreSQL allows concurrent writers."""
         return self
 

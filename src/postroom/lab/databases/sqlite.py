@@ -39,7 +39,7 @@ class SqliteDatabase:
             for sql, values in rows:
                 connection.execute(sql, values)
 
-    def connect(self, number: int = 0, *, topic: str = TOPIC) -> "SqliteConnection":
+    def connect(self, number: int = 0, *, topic: str = TOPIC) -> SqliteConnection:
         """Return a connection for writing orders, whose messages go to `topic`."""
         del number
         return SqliteConnection(self.path, topic)
@@ -61,7 +61,7 @@ class SqliteDatabase:
         with closing(connect(self.path)) as connection:
             return connection.execute(sql, values).rowcount
 
-    def secondary(self) -> "SqliteDatabase":
+    def secondary(self) -> SqliteDatabase:
         """Return a second file, because SQLite allows one writer at a time."""
         return SqliteDatabase(self.path.with_suffix(".aside.db"))
 

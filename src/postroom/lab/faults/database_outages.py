@@ -43,7 +43,7 @@ def server(harness: Harness) -> DatabaseServer:
     return harness.deployment.server
 
 
-def server_of(harness: Harness, kind: type[_S]) -> _S:
+def server_of[S: (PostgresqlServer, MysqlServer)](harness: Harness, kind: type[_S]) -> _S:
     """Return the server, for a scenario that needs this kind."""
     found = server(harness)
     if not isinstance(found, kind):

@@ -45,7 +45,7 @@ class Faults:
         new.replace(path)
 
     @staticmethod
-    def read(path: Path) -> "Faults":
+    def read(path: Path) -> Faults:
         """Return the active faults."""
         try:
             fields: dict[str, Any] = json.loads(path.read_text())

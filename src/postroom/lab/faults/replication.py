@@ -3,7 +3,7 @@
 from abc import ABC, abstractmethod
 from contextlib import ExitStack, closing
 from pathlib import Path
-from typing import Generic, TypeVar
+from typing import TypeVar
 
 from postroom.lab.async_helpers import run_shielded
 from postroom.lab.environment import Environment, run_sql
@@ -16,7 +16,7 @@ from postroom.lab.servers.proxy import Proxy
 _S = TypeVar("_S", PostgresqlServer, MysqlServer)
 
 
-class ServerPair(ABC, Generic[_S]):
+class ServerPair[S: (PostgresqlServer, MysqlServer)](ABC):
     """The shop's processes connect through a proxy; the lab reads the primary directly."""
 
     def __init__(self, harness: Harness, primary: _S, standby: _S) -> None:

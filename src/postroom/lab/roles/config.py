@@ -88,7 +88,7 @@ class ProcessConfig:
         return json.dumps(asdict(self))
 
     @staticmethod
-    def from_json(text: str) -> "ProcessConfig":
+    def from_json(text: str) -> ProcessConfig:
         """Parse the output of `to_json`."""
         fields = json.loads(text)
         point = fields.pop("point")

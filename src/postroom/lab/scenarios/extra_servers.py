@@ -13,7 +13,9 @@ from postroom.lab.servers.small_disk import SmallDisk
 _S = TypeVar("_S", PostgresqlServer, MysqlServer, SmallDisk)
 
 
-def extra_server(harness: Harness, create: Callable[[Path], _S], *pid_files: str) -> _S:
+def extra_server[S: (PostgresqlServer, MysqlServer, SmallDisk)](
+    harness: Harness, create: Callable[[Path], _S], *pid_files: str
+) -> _S:
     """Return a server in a new folder, not started."""
     home, manifest = new_home("extra"), harness.deployment.manifest
     manifest.add_server(home, *pid_files)

@@ -79,5 +79,5 @@ def answers(port: int, path: str) -> bool:
         with closing(HTTPConnection("127.0.0.1", port, timeout=5)) as connection:
             connection.request("GET", path)
             return connection.getresponse().status == HTTPStatus.OK
-    except (OSError, HTTPException):
+    except OSError, HTTPException:
         return False

@@ -78,7 +78,7 @@ class KafkaServer(ServerProcess):
         """
         self._advertised = port
 
-    def join(self, nodes: Sequence["KafkaServer"]) -> None:
+    def join(self, nodes: Sequence[KafkaServer]) -> None:
         """Become one of the nodes of a cluster, numbered from 1; call it before the first start."""
         self._quorum = nodes
 

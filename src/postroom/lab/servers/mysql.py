@@ -127,7 +127,7 @@ class MysqlServer(ServerProcess):
         self._serve([str(self.program), *_arguments(home, options), *binlog])
         self._wait(lambda: version(self.url) is not None)
 
-    def copy_data(self, source: "MysqlServer") -> None:
+    def copy_data(self, source: MysqlServer) -> None:
         """Take a copy of the data and accounts of `source`, which must be stopped."""
         home = self._folder()
         # auto.cnf holds the server's UUID, which must differ between replicas.

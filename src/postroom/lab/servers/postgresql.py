@@ -133,7 +133,7 @@ class PostgresqlServer:
                 _kill(pid)
             time.sleep(0.01)
 
-    def follow(self, primary: "PostgresqlServer") -> None:
+    def follow(self, primary: PostgresqlServer) -> None:
         """Take a base backup of the running `primary`, and start as its hot standby.
 
         Any existing data is deleted.

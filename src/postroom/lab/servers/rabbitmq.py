@@ -81,7 +81,7 @@ class RabbitmqServer(ServerProcess):
         """The TLS URL, without credentials. It works only if `certificates` was given."""
         return f"amqps://127.0.0.1:{self.tls_port}/"
 
-    def join(self, first: "RabbitmqServer") -> None:
+    def join(self, first: RabbitmqServer) -> None:
         """Join the cluster of `first`, which must run when this server first starts."""
         self.mapper_port, self._owns_mapper = first.mapper_port, False
         self.cookie = first.cookie

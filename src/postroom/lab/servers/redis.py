@@ -48,12 +48,12 @@ class RedisServer(ServerProcess):
         self._serve([str(self.program), *self._arguments(self._folder())])
         self._wait(lambda: answers("127.0.0.1", self.port))
 
-    def follow(self, primary: "RedisServer") -> None:
+    def follow(self, primary: RedisServer) -> None:
         """Become a replica, and wait for the first synchronization."""
         _request("127.0.0.1", self.port, b"REPLICAOF 127.0.0.1 %d\r\n" % primary.port)
         self._wait(lambda: self.follows(primary))
 
-    def follows(self, primary: "RedisServer") -> bool:
+    def follows(self, primary: RedisServer) -> bool:
         """Return whether it is a connected replica of that server."""
         lines = _request("127.0.0.1", self.port, b"INFO replication\r\n").splitlines()
         return b"master_port:%d" % primary.port in lines and b"master_link_status:up" in lines

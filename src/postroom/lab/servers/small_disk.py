@@ -46,7 +46,7 @@ def unavailable() -> str:
         disk = SmallDisk(Path(folder))
         try:
             disk.start()
-        except (OSError, subprocess.CalledProcessError):
+        except OSError, subprocess.CalledProcessError:
             return "mounting a tmpfs needs root on Linux"
         finally:
             disk.remove()

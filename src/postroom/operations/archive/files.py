@@ -225,7 +225,7 @@ def _is_text(path: Path) -> bool:
     try:
         with path.open(encoding="utf-8") as file:
             return "\0" not in file.read(_SAMPLE_BYTES)
-    except (OSError, UnicodeDecodeError):
+    except OSError, UnicodeDecodeError:
         return False
 
 

@@ -166,8 +166,8 @@ class Erasure:
         return run.result(unsent, remaining=len(left))
 
     async def _select(
-        self, previewed: "_ErasureSteps | None", actor: str, *, dry_run: bool
-    ) -> "_ErasureSteps":
+        self, previewed: _ErasureSteps | None, actor: str, *, dry_run: bool
+    ) -> _ErasureSteps:
         sources = Sources(self._postroom, self._consumers)
         outboxes: dict[str | None, Database] = {
             name: Database(store, f"outbox {name}") for name, store in self._outboxes.items()
@@ -186,7 +186,7 @@ class Erasure:
             run.discardable = (previewed or run).subject.ids - run.running
         return run
 
-    def _search_archive(self, run: "_ErasureSteps", archive: Path) -> None:
+    def _search_archive(self, run: _ErasureSteps, archive: Path) -> None:
         """Find the ids of the key's messages in each file."""
         require_folder(archive)
         if self._postroom.name is None:

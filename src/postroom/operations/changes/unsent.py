@@ -35,7 +35,7 @@ async def plan_unsent(
     scope: Scope,
     control: ReplayControl | None = None,
     allow_duplicates: bool = False,
-) -> "UnsentPlan":
+) -> UnsentPlan:
     """Select the messages, and add what an operator should know to the warnings."""
     scan = await open_scan(sources, action, scope)
     selected = await select(scan, action, limit, allow_duplicates=allow_duplicates)

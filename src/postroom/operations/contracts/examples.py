@@ -37,7 +37,7 @@ class _Place(NamedTuple):
     references: tuple[str, ...] = ()
     """The classes around it, which limit the depth of a recursive one."""
 
-    def inner(self, schema: object, name: str | None = None) -> "_Place":
+    def inner(self, schema: object, name: str | None = None) -> _Place:
         return _Place(
             schema if isinstance(schema, dict) else {}, name or self.name, self.references
         )

@@ -120,7 +120,7 @@ def _contracts(document: dict[str, Any]) -> list[Contract]:
     return contracts
 
 
-def _resolved(document: object, value: Any, kind: type[T]) -> T:
+def _resolved[T](document: object, value: Any, kind: type[T]) -> T:
     followed = ["the operation"]
     while isinstance(value, dict) and "$ref" in value:
         reference = value["$ref"]

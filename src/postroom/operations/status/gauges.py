@@ -73,7 +73,7 @@ def gauges_of(
     return dict(values.gauges)
 
 
-def _add_outbox(values: "_Values", status: Status, routes: Collection[str]) -> None:
+def _add_outbox(values: _Values, status: Status, routes: Collection[str]) -> None:
     values.add(metrics.DATABASE_UP, ("",), 1)
     with_rows = {one.name: one for one in status.routes}
     served = (route for relay in status.relays if relay.alive for route in relay.routes)
@@ -86,7 +86,7 @@ def _add_outbox(values: "_Values", status: Status, routes: Collection[str]) -> N
             values.add(metrics.CONNECTOR_LAG, (), connector.lag_bytes)
 
 
-def _add_consumers(values: "_Values", status: Status) -> None:
+def _add_consumers(values: _Values, status: Status) -> None:
     for consumer in status.consumers:
         values.add_consumer(consumer)
     for name, outbox in status.consumer_outboxes.items():
@@ -98,7 +98,7 @@ def _add_consumers(values: "_Values", status: Status) -> None:
         values.add_queues(broker)
 
 
-def _add_problems(values: "_Values", status: Status, outbox: str | None) -> None:
+def _add_problems(values: _Values, status: Status, outbox: str | None) -> None:
     for finding in (*status.findings, *unconsumed_queues(status, outbox)):
         route, consumer = finding.route, finding.consumer
         if route and (inbox := consumer_of(route)) is not None:

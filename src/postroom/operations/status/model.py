@@ -176,7 +176,7 @@ class Status:
     """The state of the connector that publishes the external routes; None without such a route."""
     findings: Sequence[StatusFinding] = ()
     """The `problems`, with their parts and commands separate."""
-    consumer_outboxes: Mapping[str, "Status"] = field(default_factory=dict)
+    consumer_outboxes: Mapping[str, Status] = field(default_factory=dict)
     """By consumer, the routes and relays of its own database, where its handlers put messages."""
     schedules: Sequence[ScheduleRecord] = ()
     """The periodic tasks that a process has started, by consumer and name."""

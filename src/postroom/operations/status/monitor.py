@@ -95,8 +95,8 @@ class Monitor:
         self,
         postroom: Postroom | Outboxes,
         *consumers: Consumer | TenantConsumer,
-        registry: "CollectorRegistry | None" = None,
-        meter_provider: "MeterProvider | None" = None,
+        registry: CollectorRegistry | None = None,
+        meter_provider: MeterProvider | None = None,
         paths: Mapping[str, str] | None = None,
         reconcile: Duration | None = None,
     ) -> None:
@@ -209,14 +209,14 @@ class Monitor:
 
     # Exporters. Both libraries are extras, so they are imported on first use.
 
-    def _prometheus_exporter(self, *, private: bool) -> "PrometheusExporter | None":
+    def _prometheus_exporter(self, *, private: bool) -> PrometheusExporter | None:
         if find_spec("prometheus_client") is None:
             return None
         from postroom.observe.prometheus import PrometheusExporter  # noqa: PLC0415
 
         return PrometheusExporter(self._gauges, self._registry, private=private)
 
-    def _otel_exporter(self) -> "OpenTelemetryExporter | None":
+    def _otel_exporter(self) -> OpenTelemetryExporter | None:
         provider = self._meter_provider or configured_meter_provider()
         if provider is None:
             return None
@@ -272,7 +272,7 @@ class Monitor:
         await self._reader.aclose()
 
 
-def configured_meter_provider() -> "MeterProvider | None":
+def configured_meter_provider() -> MeterProvider | None:
     """Return the global meter provider if the application has set one, without importing any."""
     if (api := sys.modules.get("opentelemetry.metrics")) is None:
         return None

@@ -3,7 +3,7 @@
 import asyncio
 import time
 from collections.abc import Awaitable, Callable
-from typing import Generic, TypeVar
+from typing import TypeVar
 
 T = TypeVar("T")
 
@@ -11,7 +11,7 @@ STALE = 60.0
 """Seconds after which a result is not reported any more."""
 
 
-class SharedReading(Generic[T]):
+class SharedReading[T]:
     """A busy database is slow but not down, so a timeout does not cancel the reading."""
 
     def __init__(self, read: Callable[[], Awaitable[T]], stale: float | None = None) -> None:

@@ -201,7 +201,7 @@ async def _lock_holders(inbox: ConsumerStatus, sources: Sources, age: timedelta)
     try:
         async with timeout_after(_TIMEOUT):
             return await store.lock_holders(within=age + _HEARTBEAT_DELAY)
-    except (StoreError, TimeoutError):
+    except StoreError, TimeoutError:
         return LockHolders(has_failed=True)
 
 

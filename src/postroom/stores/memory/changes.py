@@ -30,7 +30,7 @@ class Changes:
     claims: dict[bytes, datetime] = field(default_factory=dict)
     debounces: dict[bytes, tuple[str, datetime]] = field(default_factory=dict)
 
-    def copy(self) -> "Changes":
+    def copy(self) -> Changes:
         """Return a copy, for a savepoint."""
         return replace(
             self,

@@ -54,7 +54,7 @@ _PROXY = (
 _Sections = dict[str, dict[str, str]]
 
 
-def verified_login(url: Url, connect: Callable[..., T], /, **arguments: Any) -> T:
+def verified_login[T](url: Url, connect: Callable[..., T], /, **arguments: Any) -> T:
     """Call pymssql's `connect`; it sends no password to a server that fails a required check."""
     if url.verifies is False:
         return connect(**arguments)

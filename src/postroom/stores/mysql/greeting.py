@@ -18,7 +18,7 @@ async def lacks_tls(host: str, port: int) -> bool:
             greeting = await reader.readexactly(int.from_bytes(header[:3], "little"))
         finally:
             writer.transport.abort()
-    except (OSError, EOFError):
+    except OSError, EOFError:
         return False
     flags = greeting.partition(b"\0")[2][_BEFORE_FLAGS:][:2]
     return greeting[:1] == bytes([_PROTOCOL]) and not int.from_bytes(flags, "little") & SSL

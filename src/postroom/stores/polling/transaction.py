@@ -126,5 +126,5 @@ def _decoded(cells: Sequence[Any]) -> Sequence[Any]:
         return cells
     try:
         return list(map(bytes.decode, cells))
-    except (TypeError, UnicodeDecodeError):  # a null, or invalid text
+    except TypeError, UnicodeDecodeError:  # a null, or invalid text
         return [text_or_bytes(cell) if isinstance(cell, bytes) else cell for cell in cells]

@@ -86,7 +86,7 @@ class Connector:
                 return await self._attempt(self._rotated(first), arguments)
             except _SAME_ON_ALL_HOSTS:
                 raise
-            except (TimeoutError, asyncpg.PostgresError):
+            except TimeoutError, asyncpg.PostgresError:
                 first = self._first = (first + 1) % count
         return await self._attempt(self._rotated(first), arguments)
 

@@ -382,7 +382,7 @@ class _NotBegun(Exception):
         self.cause = cause
 
 
-async def _repeatable(work: Awaitable[T]) -> T:
+async def _repeatable[T](work: Awaitable[T]) -> T:
     """Await work that may be repeated; raise `_NotBegun` if it needs a new connection."""
     try:
         return await work

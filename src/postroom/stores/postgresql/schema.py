@@ -42,7 +42,7 @@ async def cluster_problems(tx: Transaction) -> list[Problem]:
     return problems_of_version(tx.connection.get_settings().server_version)
 
 
-async def alter(database: Database, names: Names, procedure: Procedure[T]) -> T:
+async def alter[T](database: Database, names: Names, procedure: Procedure[T]) -> T:
     """Run the procedure under the migration lock; retry while a table is in use."""
 
     async def attempt(tx: Transaction) -> T:

@@ -60,7 +60,7 @@ async def settle_plain(
     if commits is None:
         try:
             await require_commits(tx, settled)
-        except (OtherServerError, CommitsLostError):
+        except OtherServerError, CommitsLostError:
             return None  # `settle` checks only the rows that the relay still owns
     seqs, blocked_keys = await _settle_sent(
         tx, lanes, entries, keep=keep, can_release=False, commits=commits

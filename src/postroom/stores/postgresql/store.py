@@ -343,7 +343,7 @@ class PostgresqlStore(ServerStore):
         """Report a connector that has skipped rows, until its publication is recreated."""
         await self._database.write(partial(replication.record_skip, actor=actor))
 
-    def limited_to(self, horizon: int | None) -> "PostgresqlStore":
+    def limited_to(self, horizon: int | None) -> PostgresqlStore:
         """Return a view of this open store that trusts the slot only up to this horizon."""
         view = copy(self)
         view._is_limited, view._horizon_limit = True, horizon  # noqa: SLF001 - its own class

@@ -43,7 +43,7 @@ class Watcher:
         self._task: asyncio.Task[None] | None = None
         self._retry_at = self._changed_at = 0.0
 
-    def add(self, watch: "Watch") -> None:
+    def add(self, watch: Watch) -> None:
         """Start checking this outbox, unless a check has just failed."""
         if time.monotonic() < self._retry_at:
             return
@@ -51,11 +51,11 @@ class Watcher:
         if self._task is None or self._task.done():
             self._task = asyncio.create_task(self._run(), name="watch outboxes")
 
-    def __contains__(self, watch: "Watch") -> bool:
+    def __contains__(self, watch: Watch) -> bool:
         """Return whether this outbox is being checked."""
         return watch in self._watches
 
-    async def remove(self, watch: "Watch") -> None:
+    async def remove(self, watch: Watch) -> None:
         """Stop checking this outbox; disconnect if it was the last."""
         self._watches.discard(watch)
         if not self._watches and self._task is not None:
@@ -109,7 +109,7 @@ class Watcher:
             moved, watch.position = position != watch.position, position
             watch.writers = writers if moved else watch.writers & writers
 
-    def _drop(self, *watches: "Watch") -> None:
+    def _drop(self, *watches: Watch) -> None:
         for watch in watches:
             self._watches.discard(watch)
             watch.signal()

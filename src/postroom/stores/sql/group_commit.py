@@ -3,7 +3,7 @@
 import asyncio
 from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import dataclass
-from typing import Generic, TypeVar
+from typing import TypeVar
 
 from postroom._internal.tasks import discard_error
 
@@ -16,14 +16,14 @@ _MAX_WAIT = 0.25
 
 
 @dataclass(slots=True)
-class _Group(Generic[Request, Result]):
+class _Group[Request, Result]:
     requests: list[Request]
     task: asyncio.Task[Sequence[Result]]
     is_open: bool = True
     cancellations: int = 0
 
 
-class GroupCommit(Generic[Request, Result]):
+class GroupCommit[Request, Result]:
     """Groups the calls that start together, or while the previous group is being written."""
 
     def __init__(self) -> None:

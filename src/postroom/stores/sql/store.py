@@ -775,7 +775,7 @@ class SqlStore(SqlWriter):
 
     # The method of `MovesConsumers`
 
-    def consumer_tables(self) -> "ConsumerTables":
+    def consumer_tables(self) -> ConsumerTables:
         """Return the steps of a move or a retirement."""
         from postroom.stores.sql.moving import SqlConsumerTables  # noqa: PLC0415 - not for a put
 

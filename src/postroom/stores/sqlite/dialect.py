@@ -168,7 +168,7 @@ class SqliteDialect(StepwiseActions):
         return Batch(deleted=deleted, found=deleted, last=after)
 
 
-def run(session: Session, procedure: SqliteProcedure[T]) -> T:
+def run[T](session: Session, procedure: SqliteProcedure[T]) -> T:
     """Run a shared procedure in the session's current transaction."""
 
     async def call() -> T:

@@ -45,7 +45,7 @@ class Watcher:
         if self._seen is None:
             await self._thread.run(self._poll)
 
-    async def commit_or(self, *others: "asyncio.Future[Any]") -> None:
+    async def commit_or(self, *others: asyncio.Future[Any]) -> None:
         """Return after the next commit, or when one of the futures is done.
 
         The thread watches for one caller at a time; a second caller returns when that watch ends.

@@ -16,7 +16,7 @@ def skip_unchecked(guarantee: str, *, hook: str) -> NoReturn:
 class _Summary:
     """A pytest plugin; without it, the reasons of skips appear only with `-rs`."""
 
-    def pytest_terminal_summary(self, terminalreporter: "pytest.TerminalReporter") -> None:
+    def pytest_terminal_summary(self, terminalreporter: pytest.TerminalReporter) -> None:
         lines = set()
         for report in terminalreporter.stats.get("skipped", ()):
             reason = str(report.longrepr[-1]).removeprefix("Skipped: ")

@@ -89,7 +89,7 @@ class BrokerHooks:
         raise NotImplementedError
 
     @pytest_asyncio.fixture
-    async def stage(self, tmp_path: Path) -> AsyncIterator["Stage"]:
+    async def stage(self, tmp_path: Path) -> AsyncIterator[Stage]:
         """An open broker, with more clients on request; all are closed after the test."""
         stage = Stage(self, tmp_path)
         await stage.start()

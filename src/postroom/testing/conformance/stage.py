@@ -61,7 +61,7 @@ class StoreHooks:
         return ManualClock()
 
     @pytest_asyncio.fixture
-    async def stage(self, clock: ManualClock, tmp_path: Path) -> AsyncIterator["Stage"]:
+    async def stage(self, clock: ManualClock, tmp_path: Path) -> AsyncIterator[Stage]:
         """An open store with its tables, closed after the test."""
         stage = Stage(hooks=self, store=self.make_store(clock, tmp_path), clock=clock)
         await stage.store.open()

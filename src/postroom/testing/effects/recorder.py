@@ -145,7 +145,7 @@ def surround(
     try:
         with warnings.catch_warnings(action="ignore"):  # the user may never import this client
             owner = resolve_name(path)
-    except (ImportError, AttributeError):
+    except ImportError, AttributeError:
         return  # another version, a missing extra, or the user's own module of that name
     if not isinstance(owner, type) or not hasattr(owner, name):
         return  # the test has replaced the class

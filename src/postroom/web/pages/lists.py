@@ -115,7 +115,7 @@ def _filters(record: AuditRecord) -> Mapping[str, object]:
     """Return what a change selected; a third-party store may not describe it in JSON."""
     try:
         given = json.loads(record.detail)
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         given = None
     if not isinstance(given, dict) or not isinstance(given.get("ids", []), list):
         return {"detail": record.detail}

@@ -130,5 +130,5 @@ async def _dead(
 ) -> DeadListing:
     try:
         return await lists.dead(selection, cause=cause, offset=offset, limit=limit, passive=True)
-    except (MessageNotFound, ConsumerNotFound, AmbiguousPosition):
+    except MessageNotFound, ConsumerNotFound, AmbiguousPosition:
         return _NOTHING

@@ -26,7 +26,7 @@ class Reference(NamedTuple):
         """Parse a primary key; raises InvalidOperation."""
         try:
             parts = json.loads(base64.urlsafe_b64decode(f"{text}=="))
-        except (ValueError, RecursionError):
+        except ValueError, RecursionError:
             parts = None
         match parts:
             case [str(outbox), str(route), str(message_id)]:

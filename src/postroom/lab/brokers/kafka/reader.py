@@ -98,7 +98,7 @@ class Reader:
             for answer in admin.incremental_alter_configs([resource]).values():
                 result_of(answer)
 
-    def tail(self, topic: str, partitions: int) -> "TopicReader":
+    def tail(self, topic: str, partitions: int) -> TopicReader:
         """Return a reader that starts at the beginning of a topic."""
         return TopicReader(self, self._config, topic, partitions)
 
@@ -178,7 +178,7 @@ def nodes_of(url: str) -> Sequence[tuple[str, int]]:
     return [host_and_port(f"//{host}", port=PORT) for host in hosts.split(",")]
 
 
-def result_of(answer: "Future[T]") -> T:
+def result_of[T](answer: Future[T]) -> T:
     """Wait for the server's reply. Raises KafkaException or TimeoutError."""
     return answer.result(TIMEOUT)
 

@@ -59,7 +59,7 @@ def _can_create_vhosts(url: str, management: str) -> bool:
     try:
         make_vhost(server, name)
         ask(server, "DELETE", f"/vhosts/{name}")
-    except (OSError, ValueError):
+    except OSError, ValueError:
         return False
     return True
 

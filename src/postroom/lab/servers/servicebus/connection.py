@@ -21,7 +21,7 @@ _MAX_FRAME = 64 * 1024
 class Connection(asyncio.Protocol):
     """Serves one client. An unexpected error is logged and ends only this connection."""
 
-    def __init__(self, namespace: Namespace, connections: set["Connection"]) -> None:
+    def __init__(self, namespace: Namespace, connections: set[Connection]) -> None:
         """The connection is in `connections` while it is open."""
         self._connections = connections
         self._client = Client(namespace)

@@ -109,7 +109,7 @@ def _describe_rule(rule: Rule) -> Element:
     return atom.entry(rule.name, rule.description)
 
 
-def _page(
+def _page[T](
     request: Request, items: Mapping[str, _T], describe: Callable[[_T], Element]
 ) -> _Response:
     target = urlsplit(request.target)

@@ -35,7 +35,7 @@ class Entity:
     settings: Settings
     queue: Queue | None
     created: datetime = field(default_factory=lambda: datetime.now(UTC))
-    subscriptions: dict[str, "Entity"] = field(default_factory=dict)
+    subscriptions: dict[str, Entity] = field(default_factory=dict)
     rules: dict[str, Rule] = field(default_factory=dict)
     seen: OrderedDict[tuple[str, str | None], float] = field(default_factory=OrderedDict)
     """When each message id arrived, oldest first."""

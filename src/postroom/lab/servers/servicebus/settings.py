@@ -67,7 +67,7 @@ class Settings:
         if tier == "Basic":
             self._check_basic()
 
-    def check_change(self, new: "Settings") -> None:
+    def check_change(self, new: Settings) -> None:
         """Raise Refused if the new settings change one that is fixed at creation."""
         for name in _FIXED:
             if self.values.get(name) != new.values.get(name):

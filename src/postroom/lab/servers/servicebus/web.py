@@ -30,7 +30,7 @@ async def serve(
                 )
                 writer.write(head.encode() + body)
                 await writer.drain()
-        except (asyncio.IncompleteReadError, ConnectionError):
+        except asyncio.IncompleteReadError, ConnectionError:
             return
         except Exception:  # noqa: BLE001 - other connections go on
             _LOG.exception("closing an HTTP connection after an error")
