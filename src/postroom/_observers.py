@@ -5,13 +5,10 @@ from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import contextmanager
 from functools import cache
 from types import CoroutineType
-from typing import TypeVar
 
 from postroom._internal.sensitive_errors import is_sensitive_error, without_frames
 from postroom.events import Event, Observer
 from postroom.message import is_sensitive
-
-T = TypeVar("T")
 
 
 class Observers:
@@ -54,7 +51,7 @@ class Observers:
                 if result_type is CoroutineType:
                     _warn_not_awaited(getattr(observer, "__name__", type(observer).__name__))
 
-    def emit_each(self, make: Callable[[T], Event], items: Sequence[T]) -> None:
+    def emit_each[T](self, make: Callable[[T], Event], items: Sequence[T]) -> None:
         """Emit an event for each item. All must share a type, and a route or consumer.
 
         An observer that only counts can define `_tally(first, count)` and return True from it; it

@@ -14,7 +14,6 @@ from collections.abc import Callable, Iterator, Mapping
 from contextlib import AbstractContextManager, contextmanager, nullcontext
 from contextvars import ContextVar
 from functools import wraps
-from typing import ParamSpec, TypeVar
 
 from postroom._derived_ids import MOVED_FROM, REPROCESS, DerivedIds, current_ids
 from postroom._internal.combinations import warn_once
@@ -22,8 +21,6 @@ from postroom._printable import printable
 from postroom.errors import InvalidMessage
 from postroom.message import REPLAY, Message, is_sensitive
 
-_P = ParamSpec("_P")
-_R = TypeVar("_R")
 CAUSATION, CORRELATION = "causation-id", "correlation-id"
 TRACEPARENT, TRACESTATE = "traceparent", "tracestate"
 
@@ -260,11 +257,11 @@ class _Cause:
         self._message = message
         self._ids = ids
 
-    def __call__(self, function: Callable[_P, _R]) -> Callable[_P, _R]:
+    def __call__[**P, R](self, function: Callable[P, R]) -> Callable[P, R]:
         """Decorate a function; each call has its own block, because calls may overlap."""
 
         @wraps(function)
-        def with_cause(*args: _P.args, **kwargs: _P.kwargs) -> _R:
+        def with_cause(*args: P.args, **kwargs: P.kwargs) -> R:
             with _Cause(self._message, self._ids):
                 return function(*args, **kwargs)
 

@@ -8,7 +8,6 @@ from contextlib import (
     suppress,
 )
 from functools import partial
-from typing import TypeVar
 
 from postroom._internal.arguments import check_arguments, check_run
 from postroom._internal.clock import SystemClock
@@ -29,10 +28,6 @@ from postroom.message import Message
 from postroom.statement import Statement
 from postroom.store import Kept, Writer, driver_of
 from postroom.tracing import tracer
-
-S = TypeVar("S", bound=SyncConnection)
-A = TypeVar("A", bound=AsyncConnection)
-C = TypeVar("C")
 
 
 class SeenBefore(Exception):
@@ -85,7 +80,7 @@ class Inbox:
         async with transaction.savepoint():
             yield await self._first(transaction, message_id)
 
-    def apply(
+    def apply[S: SyncConnection](
         self,
         begin: Callable[[], AbstractContextManager[S]],
         message_id: str,
@@ -107,7 +102,7 @@ class Inbox:
 
         return persistently(transaction)
 
-    async def apply_async(
+    async def apply_async[A: AsyncConnection](
         self,
         begin: Callable[[], AbstractAsyncContextManager[A]],
         message_id: str,
@@ -123,7 +118,7 @@ class Inbox:
             SystemClock(),
         )
 
-    async def _apply(
+    async def _apply[C](
         self,
         begin: Callable[[], AbstractAsyncContextManager[C]],
         join: Callable[[C], JoinedTransaction],
@@ -162,7 +157,7 @@ class Inbox:
             await self._require_marked(begin, join, message_id)
         return True
 
-    async def _require_marked(
+    async def _require_marked[C](
         self,
         begin: Callable[[], AbstractAsyncContextManager[C]],
         join: Callable[[C], JoinedTransaction],

@@ -10,7 +10,7 @@ from datetime import UTC, datetime, timedelta
 from enum import StrEnum
 from functools import partial
 from types import MappingProxyType
-from typing import TYPE_CHECKING, Any, TypeVar, cast, get_origin
+from typing import TYPE_CHECKING, Any, cast, get_origin
 from uuid import UUID
 from weakref import WeakKeyDictionary
 
@@ -229,10 +229,8 @@ class Entry:
 # Message types
 
 
-T = TypeVar("T")
 Upcaster = Callable[[Any], Any]
 """Takes the plain data of one revision and returns that of the next."""
-U = TypeVar("U", bound=Upcaster)
 
 _TYPE_ATTRIBUTE = "__postroom_type__"
 _UPCASTERS = "__postroom_upcasters__"
@@ -354,7 +352,7 @@ class MessageType:
 _declared_types = WeakKeyDictionary[type, MessageType]()
 
 
-def message(
+def message[T](
     name: str,
     /,
     *,
@@ -450,7 +448,7 @@ def _declaring(cls: type) -> type:
     return generic.get("origin") or get_origin(cls) or cls
 
 
-def upcast(cls: type, /, *, from_revision: int) -> Callable[[U], U]:
+def upcast[U: Upcaster](cls: type, /, *, from_revision: int) -> Callable[[U], U]:
     """Register a function that converts a received payload from one revision to the next.
 
     The function takes the payload as plain data (dicts, lists, strings, numbers) and returns it in

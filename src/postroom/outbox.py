@@ -8,7 +8,7 @@ from contextlib import AbstractContextManager, nullcontext, suppress
 from dataclasses import replace
 from datetime import datetime, timedelta
 from functools import lru_cache, partial
-from typing import TYPE_CHECKING, Any, NamedTuple, Protocol, Self, TypeVar, Unpack, cast
+from typing import TYPE_CHECKING, Any, NamedTuple, Protocol, Self, Unpack, cast
 
 from postroom._derived_ids import (
     DerivedIds,
@@ -56,7 +56,6 @@ from postroom.tracing import tracer
 if TYPE_CHECKING:
     from postroom.abilities.debouncing import Debounces
 
-_T = TypeVar("_T")
 _log = logging.getLogger(__name__)
 _puts: dict[str | None, int] = defaultdict(int)
 """The puts of this process, by the name of their outbox."""
@@ -326,7 +325,7 @@ class Outbox(_BaseOutbox):
         return require_transaction_async(connection, self._encoder.driver)
 
 
-async def in_codec_thread[T](work: Callable[[], _T]) -> _T:
+async def in_codec_thread[T](work: Callable[[], T]) -> T:
     """Run work with a blocking codec in a thread."""
     from postroom.codecs.blocking import in_thread  # noqa: PLC0415 - only for such codecs
 

@@ -67,7 +67,7 @@ class MysqlPlace:
         with self.watcher.cursor() as cursor:
             cursor.execute(sql, values or None)
             names = [column[0] for column in cursor.description or ()]
-            return [tuple(map(_cell, names, row)) for row in cursor.fetchall()]
+            return [tuple(map(_cell, names, row, strict=True)) for row in cursor.fetchall()]
 
     def connect(self, client, **options):
         """Return a connection, or an awaitable of one."""

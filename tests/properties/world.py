@@ -4,7 +4,7 @@ import asyncio
 from collections.abc import Coroutine, Sequence
 from contextlib import suppress
 from datetime import timedelta
-from typing import Any, TypeVar
+from typing import Any
 
 from postroom.desk import Desk
 from postroom.errors import StoreUnavailable
@@ -21,7 +21,6 @@ from tests.properties.fixtures import StoreFixture
 from tests.properties.ledger import ALL, PIPELINED, Ledger, orphans
 from tests.properties.process import LEASE, RENEWAL, Broken, Crash, Fate, Process
 
-T = TypeVar("T")
 ATTEMPTS = 3
 MOST_RELAYS = 3
 RETRY = RetryPolicy(
@@ -80,7 +79,7 @@ class World:
         self._born = 0
         self.run(self._open())
 
-    def run(self, work: Coroutine[Any, Any, T]) -> T:
+    def run[T](self, work: Coroutine[Any, Any, T]) -> T:
         """Run to its end."""
         try:
             return self.runner.run(work)

@@ -256,7 +256,7 @@ async def test_200_cancels_and_time_limits(start, store_url):
         "frozen": shop.worker.output.count("which has frozen"),
         "programs left": programs_left,
         "published": len(published),
-        "longest gap": round(max(map(float.__sub__, published[1:], published)), 1),
+        "longest gap": round(max(map(float.__sub__, published[1:], published, strict=False)), 1),
     }
     sys.stdout.write(f"\n{json.dumps(figures)}\n")
     assert [number for number in ledger if outcomes[number] in {"cancelled", "limited"}] == []

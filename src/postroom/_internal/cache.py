@@ -1,15 +1,11 @@
 """A bounded dictionary for state about messages that may never be redelivered."""
 
 from collections import OrderedDict
-from typing import TypeVar
-
-K = TypeVar("K")
-V = TypeVar("V")
 
 _MAX_SIZE = 10_000
 
 
-class BoundedCache(OrderedDict[K, V]):
+class BoundedCache[K, V](OrderedDict[K, V]):
     """A dictionary that keeps only the most recently written entries."""
 
     def __setitem__(self, key: K, value: V) -> None:

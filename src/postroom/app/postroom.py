@@ -13,7 +13,7 @@ from datetime import datetime
 from functools import partial
 from pathlib import Path
 from types import MethodType, TracebackType
-from typing import TYPE_CHECKING, Any, Self, TypeVar, Unpack, cast, overload
+from typing import TYPE_CHECKING, Any, Self, Unpack, cast, overload
 from weakref import WeakSet
 
 from postroom import relay as relays
@@ -34,7 +34,7 @@ from postroom.connections.detect import unwrapped
 from postroom.consumer import Consumer
 from postroom.consumer.handlers import Middleware
 from postroom.consumer.middleware import as_middleware
-from postroom.consumer.options import ConsumerArguments, M
+from postroom.consumer.options import ConsumerArguments
 from postroom.errors import SettingsError
 from postroom.events import ConsumerPaused, Event, Observer, Stopping, Subscribed
 from postroom.message import Message
@@ -52,7 +52,6 @@ if TYPE_CHECKING:
 applications: WeakSet[Any] = WeakSet()
 """Each `Postroom` and `Outboxes`, so that a command can find the application of a consumer."""
 _log = logging.getLogger("postroom")
-T = TypeVar("T")
 
 
 class _Resource[T]:
@@ -394,7 +393,7 @@ class Postroom(DeclaresTasks):
     def _task_store(self) -> Store:
         return self.store
 
-    def middleware(self, function: M) -> M:
+    def middleware[M: Middleware](self, function: M) -> M:
         """Add a middleware to all its consumers, outside their own; see `Consumer.middleware`."""
         self._middleware.append(as_middleware(function))
         return function

@@ -7,14 +7,12 @@ import re
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable
 from contextlib import AbstractAsyncContextManager, asynccontextmanager
 from datetime import timedelta
-from typing import Protocol, TypeVar
+from typing import Protocol
 
 from postroom._internal.clock import LONGEST_TIMEOUT, check_span
 from postroom._internal.tasks import timeout_after, timeout_at
 from postroom.broker import DeadLetter
 from postroom.errors import BrokerUnavailable
-
-T = TypeVar("T")
 
 CLOSED = "the broker was closed"
 NOT_OPEN = "the broker is not open: call `await broker.open()`"
@@ -43,9 +41,6 @@ class Connection(Protocol):
     def abort(self, reason: str) -> None:
         """Close immediately."""
         ...
-
-
-C = TypeVar("C", bound=Connection)
 
 
 class Reconnecting[C: Connection]:

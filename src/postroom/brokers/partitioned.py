@@ -12,7 +12,6 @@ from collections import deque
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from dataclasses import replace
-from typing import TypeVar
 
 from postroom._internal.clock import SystemClock
 from postroom._internal.tasks import timeout_after, wait_at_most
@@ -21,8 +20,6 @@ from postroom.brokers.membership import Member, MemberStore, assignment, encode
 from postroom.brokers.partitions import fair_share
 from postroom.brokers.subscription import BufferedSubscription
 from postroom.errors import BrokerUnavailable
-
-D = TypeVar("D")
 
 _POLL = 0.2
 """Seconds between checks for members that have joined or left."""
@@ -38,7 +35,7 @@ _VALID = 0.9
 _CLOCK = SystemClock()
 
 
-class PartitionReader(BufferedSubscription[D]):
+class PartitionReader[D](BufferedSubscription[D]):
     """Reads one partition in order, starting at its oldest unacknowledged message."""
 
     valid_until = 0.0

@@ -3,11 +3,9 @@
 import asyncio
 from abc import ABC, abstractmethod
 from collections.abc import Coroutine
-from typing import Any, Self, TypeVar
+from typing import Any, Self
 
 from postroom.errors import BrokerUnavailable
-
-D = TypeVar("D")
 
 
 class BufferedSubscription[D](ABC):

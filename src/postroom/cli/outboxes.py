@@ -9,7 +9,7 @@ maps each name to its result, with a nullable `error`.
 import asyncio
 from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
-from typing import Any, TypeVar
+from typing import Any
 
 import typer
 
@@ -23,8 +23,6 @@ from postroom.operations.notices import of_outbox
 from postroom.outboxes import Outboxes
 from postroom.outboxes.discovery import reason_of
 from postroom.outboxes.member import Member
-
-T = TypeVar("T")
 
 _SLOT = 2.0
 """Seconds after which an outbox that is not done lets the next one start."""

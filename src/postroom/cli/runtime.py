@@ -23,7 +23,7 @@ from dataclasses import dataclass, replace
 from functools import partial
 from pathlib import Path
 from types import FrameType
-from typing import Annotated, TypeVar
+from typing import Annotated
 
 import typer
 
@@ -59,8 +59,6 @@ from postroom.process.loops import LoopFactory, for_databases
 from postroom.route import DEFAULT_BROKER
 from postroom.settings import Settings
 from postroom.store import Store
-
-T = TypeVar("T")
 
 Json = Annotated[bool, typer.Option("--json", help="Print one JSON document.")]
 DryRun = Annotated[
@@ -465,7 +463,7 @@ class _Interruption:
         self._at = 0.0
         self._task: asyncio.Task[object] | None = None
 
-    async def watch(self, work: Coroutine[object, object, T]) -> T:
+    async def watch[T](self, work: Coroutine[object, object, T]) -> T:
         """Await the work with the handler installed, where Python allows one."""
         self._task = asyncio.current_task()
         if threading.current_thread() is threading.main_thread():

@@ -2,7 +2,6 @@
 
 from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass, replace
-from typing import TypeVar
 
 import typer
 
@@ -42,8 +41,6 @@ from postroom.operations.notices import has_outage
 from postroom.outboxes import Outboxes
 from postroom.store import Query
 
-T = TypeVar("T")
-
 
 @dataclass(frozen=True, slots=True)
 class Target:
@@ -74,7 +71,7 @@ class Targets:
         """Whether the discovery lists no outbox."""
         return not list(outboxes_of(self.application))
 
-    async def each(
+    async def each[T](
         self,
         work: Callable[[Target], Awaitable[T]],
         selection: Selection | None = None,
@@ -115,7 +112,7 @@ class Targets:
             _require_all(selection, causes, [target for target, _ in done.values()], errors)
         return {name: result for name, (_, result) in done.items()}
 
-    async def on(
+    async def on[T](
         self, names: Iterable[str], work: Callable[[Postroom], Awaitable[T]]
     ) -> dict[str, T]:
         """Work on these outboxes; one that fails is a warning, but a refusal is raised."""
@@ -140,7 +137,7 @@ class Targets:
             self.warn(about([name], failure.reason), failure.code)
         return results.done
 
-    async def in_turn(
+    async def in_turn[T](
         self, work: Callable[[Postroom], Awaitable[T]], names: Iterable[str] | None = None
     ) -> dict[str, T]:
         """Work on one outbox at a time, because each opens and closes the stores they share."""
@@ -150,7 +147,7 @@ class Targets:
             results |= await self.on([name], work)
         return results
 
-    def document(
+    def document[T](
         self, results: Mapping[str, T], convert: Callable[[T], Mapping[str, object]]
     ) -> dict[str, object]:
         """Return the JSON key `outboxes`, which only the results of many outboxes have."""

@@ -15,14 +15,13 @@ from contextvars import copy_context
 from functools import cache, partial
 from http import HTTPStatus
 from traceback import walk_tb
-from typing import Any, TypeVar
+from typing import Any
 
 from postroom._internal.redact import redacted
 from postroom.errors import CodecUnavailable
 from postroom.message import Codec
 from postroom.process.daemon_threads import DaemonThreads
 
-T = TypeVar("T")
 _DEFAULTS = Codec()
 TIMEOUT_SECONDS = _DEFAULTS.decode_timeout.total_seconds()
 _MAX_CAUSES = 10

@@ -6,7 +6,7 @@ from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from datetime import date, datetime, time, timedelta
 from decimal import Decimal
-from typing import Any, TypeVar, cast
+from typing import Any, cast
 
 import msgspec
 
@@ -34,7 +34,6 @@ from postroom.errors import Undecodable, UnknownType
 from postroom.message import Codec, Message, is_sensitive
 from postroom.route import task_name
 
-T = TypeVar("T")
 _Revisions = tuple[int, int]
 """The revision of the message, and that of its class."""
 

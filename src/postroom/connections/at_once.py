@@ -7,10 +7,7 @@ suspends, so it completes on its first step, in the caller's thread.
 from collections.abc import Coroutine
 from contextlib import AbstractAsyncContextManager, AbstractContextManager
 from types import TracebackType
-from typing import Any, TypeVar
-
-T = TypeVar("T")
-T_co = TypeVar("T_co", covariant=True)
+from typing import Any
 
 
 def at_once[T](work: Coroutine[Any, Any, T]) -> T:
@@ -24,14 +21,14 @@ def at_once[T](work: Coroutine[Any, Any, T]) -> T:
     raise RuntimeError("synchronous code awaited something that needs an event loop")
 
 
-class AtOnce[T_co](AbstractContextManager[T_co]):
+class AtOnce[T](AbstractContextManager[T]):
     """Adapts an async context manager for use in a `with` statement."""
 
-    def __init__(self, block: AbstractAsyncContextManager[T_co]) -> None:
+    def __init__(self, block: AbstractAsyncContextManager[T]) -> None:
         """Wrap `block`, which must never suspend."""
         self._block = block
 
-    def __enter__(self) -> T_co:
+    def __enter__(self) -> T:
         """Enter the wrapped context manager."""
         return at_once(self._block.__aenter__())
 
@@ -45,14 +42,14 @@ class AtOnce[T_co](AbstractContextManager[T_co]):
         return at_once(self._block.__aexit__(kind, error, traceback))
 
 
-class Awaited[T_co](AbstractAsyncContextManager[T_co]):
+class Awaited[T](AbstractAsyncContextManager[T]):
     """Adapts a sync context manager for use in an `async with` statement."""
 
-    def __init__(self, block: AbstractContextManager[T_co]) -> None:
+    def __init__(self, block: AbstractContextManager[T]) -> None:
         """Wrap `block`."""
         self.block = block
 
-    async def __aenter__(self) -> T_co:
+    async def __aenter__(self) -> T:
         """Enter the wrapped context manager."""
         return self.block.__enter__()
 

@@ -13,11 +13,10 @@ from contextlib import suppress
 from contextvars import Context, ContextVar, Token
 from functools import lru_cache, update_wrapper
 from types import FunctionType, MethodType
-from typing import Any, NamedTuple, Self, TypeVar, cast
+from typing import Any, NamedTuple, Self, cast
 
 from postroom.connections.detect import unwrapped
 
-F = TypeVar("F", bound=Callable[..., Coroutine[Any, Any, Any]])
 _log = logging.getLogger("postroom.outbox")
 _current = ContextVar["AwaitCheck | None"]("postroom_await_check", default=None)
 _NOT_AWAITED = "%s() at %s:%d was never awaited and wrote nothing; add `await`"

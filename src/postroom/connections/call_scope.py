@@ -10,10 +10,9 @@ import threading
 from collections.abc import Callable
 from contextlib import AbstractAsyncContextManager, AbstractContextManager, nullcontext
 from functools import singledispatch
-from typing import Any, TypeVar
+from typing import Any
 from weakref import WeakKeyDictionary
 
-B = TypeVar("B")
 CallScope = Callable[[], AbstractContextManager[object]]
 """Surrounds a sync handler, or a function of `run_sync`, in its thread."""
 CallSessions = AbstractAsyncContextManager[CallScope]

@@ -3,13 +3,10 @@
 import time
 from collections.abc import Awaitable, Callable
 from datetime import timedelta
-from typing import TypeVar
 
 from postroom._internal.clock import Clock, SystemClock
 from postroom.connections.outages import conflict
 from postroom.retry import Backoff
-
-R = TypeVar("R")
 
 _MAX_TRIES = 8
 _TIME_LIMIT = timedelta(seconds=3)

@@ -1,9 +1,7 @@
 """Identify the library of a connection or a transaction, without importing it."""
 
 from functools import cache
-from typing import Any, TypeVar, cast
-
-T = TypeVar("T")
+from typing import Any, cast
 
 _LIBRARIES = {
     "sqlalchemy.ext.asyncio": ("sqlalchemy.ext.asyncio", "begin_nested"),

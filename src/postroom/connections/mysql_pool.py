@@ -11,7 +11,7 @@ from contextlib import (
     asynccontextmanager,
     suppress,
 )
-from typing import Any, NamedTuple, TypeVar, cast, overload
+from typing import Any, NamedTuple, cast, overload
 
 from postroom.connections import mysql
 from postroom.connections.at_once import AtOnce
@@ -21,10 +21,6 @@ from postroom.connections.mysql_errors import LOST
 from postroom.connections.outages import mysql_number, wrong_server
 from postroom.connections.protocols import AsyncMysqlConnection, MysqlConnection
 from postroom.errors import NoTransaction, SettingsError, StoreUnavailable
-
-C = TypeVar("C", bound=MysqlConnection)
-A = TypeVar("A", bound=AsyncMysqlConnection)
-B_co = TypeVar("B_co", covariant=True)
 
 _EXAMPLE = "a function that opens a connection, such as `lambda: pymysql.connect(...)`"
 _INHERITED: list[Any] = []
@@ -43,7 +39,7 @@ class _Idle(NamedTuple):
             _INHERITED.append(self.connection)
 
 
-class MysqlTransactions[B_co]:
+class MysqlTransactions[B]:
     """Opens transactions, and keeps as many connections as were in use at one time."""
 
     def __init__(self, connect: Callable[[], Any]) -> None:
@@ -54,9 +50,9 @@ class MysqlTransactions[B_co]:
             MysqlTransactions._count_idle, MysqlTransactions._close_idle
         )
 
-    def __call__(self) -> B_co:
+    def __call__(self) -> B:
         """Return a block that commits at its end, and rolls back on an error."""
-        return cast("B_co", _Block(self._transaction))
+        return cast("B", _Block(self._transaction))
 
     def close(self) -> None:
         """Close the idle connections; new ones are opened on demand."""

@@ -7,7 +7,7 @@ from contextlib import (
     asynccontextmanager,
     contextmanager,
 )
-from typing import Any, Protocol, TypeVar, cast, overload
+from typing import Any, Protocol, cast, overload
 
 from postroom.connections.outages import FAILED, FailedTransaction
 from postroom.connections.paramstyle import bind
@@ -29,24 +29,18 @@ _NOT_BEGUN = (
 _LOST = "the connection to the database was lost"
 
 
-C = TypeVar("C", bound=PsycopgConnection)
-A = TypeVar("A", bound=AsyncPsycopgConnection)
-C_co = TypeVar("C_co", bound=PsycopgConnection, covariant=True)
-A_co = TypeVar("A_co", bound=AsyncPsycopgConnection, covariant=True)
-
-
-class PsycopgPool(Protocol[C_co]):
+class PsycopgPool[C: PsycopgConnection](Protocol):
     """A `psycopg_pool.ConnectionPool`, or any object with the same `connection` method."""
 
-    def connection(self) -> AbstractContextManager[C_co]:
+    def connection(self) -> AbstractContextManager[C]:
         """Check out a connection for the duration of a block."""
         ...
 
 
-class AsyncPsycopgPool(Protocol[A_co]):
+class AsyncPsycopgPool[A: AsyncPsycopgConnection](Protocol):
     """A `psycopg_pool.AsyncConnectionPool`, or any object with the same `connection` method."""
 
-    def connection(self) -> AbstractAsyncContextManager[A_co]:
+    def connection(self) -> AbstractAsyncContextManager[A]:
         """Check out a connection for the duration of a block."""
         ...
 

@@ -6,7 +6,7 @@ import sys
 from collections.abc import AsyncIterator, Callable, Iterator
 from contextlib import asynccontextmanager, contextmanager
 from functools import partial
-from typing import Any, TypeVar
+from typing import Any
 
 from sqlalchemy import Connection, Engine, QueuePool, event
 from sqlalchemy.exc import InvalidRequestError, MissingGreenlet, UnboundExecutionError
@@ -33,7 +33,6 @@ from postroom.statement import Statement
 
 Caller = Connection | Session | scoped_session[Any]
 AsyncCaller = AsyncConnection | AsyncSession | async_scoped_session[Any]
-EngineType = TypeVar("EngineType", bound=Engine | AsyncEngine)
 
 _SAVEPOINT = (
     "the message would be inside a savepoint of an SQLite engine that does not emit BEGIN: "

@@ -12,7 +12,7 @@ from contextvars import Context, copy_context
 from functools import cache, partial, wraps
 from subprocess import Popen
 from types import NoneType
-from typing import Any, ParamSpec, TypeVar
+from typing import Any
 
 from postroom.connections.await_check import (
     AwaitCheck,
@@ -21,9 +21,6 @@ from postroom.connections.await_check import (
     running_task_or_thread,
 )
 from postroom.process.handler_work import HandlerWork, Starter, WorkingThread, work_of
-
-P = ParamSpec("P")
-T = TypeVar("T")
 
 _ANYIO_THREAD = "AnyIO worker thread"
 _SESSION_VARIABLES = ("postroom_own_sessions", "postroom_used_sessions")
@@ -109,7 +106,9 @@ class _RunInExecutor:
         self._spare: ThreadPoolExecutor | None = None
         """Takes the place of the default executor while an abandoned handler has a thread."""
 
-    def __call__(self, executor: object, func: Callable[..., T], *args: Any) -> asyncio.Future[T]:
+    def __call__[T](
+        self, executor: object, func: Callable[..., T], *args: Any
+    ) -> asyncio.Future[T]:
         if self._spare is not None and not any(work.threads for work in self._blocking):
             self._spare = None
             self._blocking.clear()
@@ -167,7 +166,7 @@ class TrackingExecutor(ThreadPoolExecutor):
     is_shared = True
     """False if it serves one call, which ends its connections itself."""
 
-    def submit(self, fn: Callable[P, T], /, *args: P.args, **kwargs: P.kwargs) -> Future[T]:
+    def submit[**P, T](self, fn: Callable[P, T], /, *args: P.args, **kwargs: P.kwargs) -> Future[T]:
         """Run the function in a thread."""
         self.is_used = True
         if current_check() is None:

@@ -5,7 +5,7 @@ import hashlib
 from collections.abc import Awaitable, Callable, Coroutine, Sequence
 from contextlib import nullcontext
 from dataclasses import dataclass, field
-from typing import TYPE_CHECKING, Any, NoReturn, TypeVar, Unpack
+from typing import TYPE_CHECKING, Any, NoReturn, Unpack
 
 from postroom._derived_ids import MOVED_FROM
 from postroom.chain import OUTBOX
@@ -17,10 +17,6 @@ from postroom.consumer.scope import ContextScope, guard_connection
 from postroom.message import Message
 from postroom.outbox import Outbox, PreparedPut, SyncOutbox, in_codec_thread, prepare_put
 from postroom.tracing import NO_SPAN, ProcessSpan
-
-T = TypeVar("T")
-A = TypeVar("A", bound=AsyncConnection)
-S = TypeVar("S", bound=SyncConnection)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -177,7 +173,7 @@ class AsyncCallContext(_BaseCallContext):
         """Put follow-up messages; see `CallContext.put`."""
         return self._put(events, options)
 
-    def run_sync(self, function: Callable[..., T], *arguments: object) -> Coroutine[Any, Any, T]:
+    def run_sync[T](self, function: Callable[..., T], *arguments: object) -> Coroutine[Any, Any, T]:
         """Call a blocking function in a handler thread, where Django's and Flask's ORMs work."""
         return self._run_sync(lambda: function(*arguments))
 
@@ -193,7 +189,7 @@ class AsyncCallContext(_BaseCallContext):
         return prepared.messages
 
     @must_await
-    async def _run_sync(self, function: Callable[[], T]) -> T:
+    async def _run_sync[T](self, function: Callable[[], T]) -> T:
         call = self._call
         is_awaited = True
 

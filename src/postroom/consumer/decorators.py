@@ -1,16 +1,9 @@
 """The types of the decorators that `on` and `on_batch` return, for type checkers."""
 
 from collections.abc import Callable
-from typing import Any, ParamSpec, Protocol, TypedDict, TypeVar, overload
+from typing import Any, Protocol, TypedDict, overload
 
 from postroom._internal.durations import Duration
-
-P = ParamSpec("P")
-R = TypeVar("R")
-R_co = TypeVar("R_co", covariant=True)
-E_co = TypeVar("E_co", covariant=True)
-E_contra = TypeVar("E_contra", contravariant=True)
-Base = TypeVar("Base")
 
 
 class BatchOptions(TypedDict, total=False):
@@ -28,43 +21,43 @@ class HandlerOptions(BatchOptions, total=False):
     transaction: bool
 
 
-class _Takes(Protocol[E_contra, P, R_co]):
+class _Takes[E, **P, R](Protocol):
     """A function must match both overloads: one checks its event, one captures its signature."""
 
     @overload
-    def __call__(self, event: E_contra, /) -> Any: ...
+    def __call__(self, event: E, /) -> Any: ...
     @overload
-    def __call__(self, *args: P.args, **kwargs: P.kwargs) -> R_co: ...
+    def __call__(self, *args: P.args, **kwargs: P.kwargs) -> R: ...
 
 
-class _TakesContext(Protocol[E_contra, P, R_co]):
+class _TakesContext[E, **P, R](Protocol):
     @overload
-    def __call__(self, event: E_contra, context: Any, /) -> Any: ...
+    def __call__(self, event: E, context: Any, /) -> Any: ...
     @overload
-    def __call__(self, *args: P.args, **kwargs: P.kwargs) -> R_co: ...
+    def __call__(self, *args: P.args, **kwargs: P.kwargs) -> R: ...
 
 
-_Handler = Callable[[E_contra], R] | Callable[[E_contra, Any], R]
+type _Handler[E, R] = Callable[[E], R] | Callable[[E, Any], R]
 """For the signatures that mypy does not capture, such as some with unnamed parameters."""
 
 
-class HandlerDecorator(Protocol[E_co]):
+class HandlerDecorator[E](Protocol):
     """Accepts a handler of these events, and keeps its signature."""
 
     @overload
-    def __call__(self, handler: _TakesContext[E_co, P, R], /) -> Callable[P, R]: ...
+    def __call__[**P, R](self, handler: _TakesContext[E, P, R], /) -> Callable[P, R]: ...
     @overload
-    def __call__(self, handler: _Takes[E_co, P, R], /) -> Callable[P, R]: ...
+    def __call__[**P, R](self, handler: _Takes[E, P, R], /) -> Callable[P, R]: ...
     @overload
-    def __call__(self, handler: _Handler[E_co, R], /) -> Callable[..., R]: ...
+    def __call__[R](self, handler: _Handler[E, R], /) -> Callable[..., R]: ...
 
 
-class BatchDecorator(Protocol[E_co]):
+class BatchDecorator[E](Protocol):
     """The same for a batch. `Base` admits a list of a base class, although lists are invariant."""
 
     @overload
-    def __call__(self, handler: _TakesContext[list[E_co], P, R], /) -> Callable[P, R]: ...
+    def __call__[**P, R](self, handler: _TakesContext[list[E], P, R], /) -> Callable[P, R]: ...
     @overload
-    def __call__(self, handler: _Takes[list[E_co], P, R], /) -> Callable[P, R]: ...
+    def __call__[**P, R](self, handler: _Takes[list[E], P, R], /) -> Callable[P, R]: ...
     @overload
-    def __call__(self, handler: _Handler[list[E_co | Base], R], /) -> Callable[..., R]: ...
+    def __call__[Base, R](self, handler: _Handler[list[E | Base], R], /) -> Callable[..., R]: ...

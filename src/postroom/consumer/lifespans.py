@@ -17,7 +17,7 @@ from contextlib import (
     nullcontext,
 )
 from contextvars import copy_context
-from typing import Any, TypeVar, overload
+from typing import Any, overload
 
 from postroom._internal.tasks import to_its_end, unless_stopped
 from postroom.connections.redaction import redact_error
@@ -27,7 +27,6 @@ from postroom.errors import SettingsError
 from postroom.process.children import ending_children
 from postroom.process.replacement import request_replacement
 
-T = TypeVar("T")
 _Lifespan = Callable[[], Any]
 
 _LOG = logging.getLogger("postroom")

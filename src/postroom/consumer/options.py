@@ -4,7 +4,7 @@ from collections.abc import Callable, Mapping, Sequence
 from contextlib import AbstractAsyncContextManager, AbstractContextManager
 from dataclasses import dataclass, field, replace
 from datetime import timedelta
-from typing import Any, Literal, Self, TypedDict, TypeVar, Unpack, overload
+from typing import Any, Literal, Self, TypedDict, Unpack, overload
 
 from postroom._internal.arguments import check_fields
 from postroom._internal.clock import Clock, SystemClock, check_span
@@ -33,11 +33,6 @@ from postroom.retry import Backoff, RetryPolicy
 from postroom.route import DEFAULT_BROKER, Routes, reaches_twice
 from postroom.store import HandlerChecks, TokenBuckets, Writer
 
-A = TypeVar("A")
-B = TypeVar("B")
-C = TypeVar("C")
-H = TypeVar("H", bound=Callable[[Any, Any], Any] | Callable[[Any], Any])
-M = TypeVar("M", bound=Middleware)
 Mode = Literal["direct", "store-first", "broker"]
 Begin = Callable[[], AbstractContextManager[Any] | AbstractAsyncContextManager[Any]]
 
@@ -336,7 +331,7 @@ class ConsumerOptions:
         return subscribed_topics(self.handlers, self.routes or Routes(), self.source)
 
     @overload
-    def on(
+    def on[A](
         self, *types: type | str, into: type[A], **options: Unpack[HandlerOptions]
     ) -> HandlerDecorator[A]: ...
 
@@ -346,12 +341,12 @@ class ConsumerOptions:
     ) -> HandlerDecorator[Message]: ...
 
     @overload
-    def on(
+    def on[A](
         self, first: type[A], /, *, into: None = None, **options: Unpack[HandlerOptions]
     ) -> HandlerDecorator[A]: ...
 
     @overload
-    def on(
+    def on[A, B](
         self,
         first: type[A],
         second: type[B],
@@ -362,7 +357,7 @@ class ConsumerOptions:
     ) -> HandlerDecorator[A | B]: ...
 
     @overload
-    def on(
+    def on[A, B, C](
         self,
         first: type[A],
         second: type[B],
@@ -412,7 +407,7 @@ class ConsumerOptions:
         """
         require_types(types)
 
-        def register(handler: H) -> H:
+        def register[H: Callable[[Any, Any], Any] | Callable[[Any], Any]](handler: H) -> H:
             for kind in types:
                 self.handlers.add(
                     kind,
@@ -431,7 +426,7 @@ class ConsumerOptions:
         return register
 
     @overload
-    def on_batch(
+    def on_batch[A](
         self, *types: type | str, into: type[A], **options: Unpack[BatchOptions]
     ) -> BatchDecorator[A]: ...
 
@@ -441,12 +436,12 @@ class ConsumerOptions:
     ) -> BatchDecorator[Message]: ...
 
     @overload
-    def on_batch(
+    def on_batch[A](
         self, first: type[A], /, *, into: None = None, **options: Unpack[BatchOptions]
     ) -> BatchDecorator[A]: ...
 
     @overload
-    def on_batch(
+    def on_batch[A, B](
         self,
         first: type[A],
         second: type[B],
@@ -457,7 +452,7 @@ class ConsumerOptions:
     ) -> BatchDecorator[A | B]: ...
 
     @overload
-    def on_batch(
+    def on_batch[A, B, C](
         self,
         first: type[A],
         second: type[B],
@@ -493,13 +488,13 @@ class ConsumerOptions:
             *types, into=into, topic=topic, timeout=timeout, time_limit=time_limit, inbox=inbox
         )
 
-        def register(handler: H) -> H:
+        def register[H: Callable[[Any, Any], Any] | Callable[[Any], Any]](handler: H) -> H:
             register_one(BatchHandler(handler))
             return handler
 
         return register
 
-    def middleware(self, function: M) -> M:
+    def middleware[M: Middleware](self, function: M) -> M:
         """Run a generator function around each handler call, in its thread and transaction.
 
         It takes the handler's context, and the handler runs at its `yield`. A function that returns

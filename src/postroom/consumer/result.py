@@ -3,11 +3,9 @@
 from dataclasses import dataclass
 from datetime import timedelta
 from enum import StrEnum
-from typing import Literal, TypeVar
+from typing import Literal
 
 from postroom.abilities.reserved_rows import LOCKED
-
-T = TypeVar("T")
 
 Action = Literal["retry", "dead", "ignore", "pause"]
 """What to do about a handler's error.
@@ -66,7 +64,7 @@ class Split:
 
     index: int
 
-    def of(self, batch: list[T]) -> tuple[list[T], list[T], list[T]]:
+    def of[T](self, batch: list[T]) -> tuple[list[T], list[T], list[T]]:
         """Return the messages before that one, that one, and those after it."""
         return batch[: self.index], [batch[self.index]], batch[self.index + 1 :]
 

@@ -4,14 +4,12 @@ import asyncio
 import threading
 from collections.abc import AsyncIterator, Callable, Coroutine
 from contextlib import asynccontextmanager
-from typing import Any, TypeVar
+from typing import Any
 
 from postroom._internal.tasks import to_its_end
 from postroom.broker import Broker
 from postroom.store import Store
 
-T = TypeVar("T")
-C = TypeVar("C", bound=Store | Broker)
 _TIMEOUT = 120.0
 
 
@@ -23,7 +21,7 @@ class LoopThread:
         self._loop: asyncio.AbstractEventLoop | None = None
         self._thread: threading.Thread | None = None
 
-    def run(self, work: Coroutine[Any, Any, T]) -> T:
+    def run[T](self, work: Coroutine[Any, Any, T]) -> T:
         """Run the coroutine and block until it returns its result."""
         if self._loop is None:
             self._loop = asyncio.new_event_loop()

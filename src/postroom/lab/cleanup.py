@@ -9,7 +9,7 @@ from collections.abc import AsyncIterator, Callable, Sequence
 from contextlib import asynccontextmanager, suppress
 from dataclasses import asdict, dataclass, field
 from pathlib import Path
-from typing import Protocol, TypeVar
+from typing import Protocol
 
 from postroom.lab.async_helpers import run_shielded
 from postroom.lab.brokers import shop_broker
@@ -72,13 +72,10 @@ class _Server(Protocol):
     def remove(self) -> None: ...
 
 
-_S = TypeVar("_S", bound=_Server)
-
-
 @asynccontextmanager
 async def running_server[S: _Server](
-    manifest: CleanupManifest, name: str, pid_files: Sequence[str], create: Callable[[Path], _S]
-) -> AsyncIterator[_S]:
+    manifest: CleanupManifest, name: str, pid_files: Sequence[str], create: Callable[[Path], S]
+) -> AsyncIterator[S]:
     """Start a server in a new folder, and remove it after the block or if the lab is killed."""
     home = new_home(name)
     manifest.add_server(home, *pid_files)

@@ -5,7 +5,6 @@ from contextlib import aclosing
 from datetime import timedelta
 from functools import partial
 from pathlib import Path
-from typing import TypeVar
 
 from postroom._internal.arguments import check_arguments
 from postroom.app import Postroom
@@ -47,8 +46,6 @@ from postroom.operations.status.model import Status
 from postroom.operations.status.reader import StatusReader
 from postroom.operations.timeline.build import Timeline, build_timeline
 from postroom.store import AuditRecord, Store
-
-T = TypeVar("T")
 
 
 class Operations:

@@ -9,7 +9,6 @@ from collections.abc import Awaitable, Callable, Mapping, Sequence
 from dataclasses import dataclass, replace
 from datetime import datetime
 from itertools import islice
-from typing import TypeVar
 
 from postroom._internal.arguments import check_arguments
 from postroom._internal.clock import to_micros
@@ -41,7 +40,6 @@ from postroom.store import AuditRecord, Query, Store
 
 __all__ = ["BlockedKey", "DeadListing", "Listing", "Lists"]
 
-T = TypeVar("T")
 _Rows = Mapping[Place, Entry | None]
 """In the order of the list; a `Browsable` store's rows are read only if the page shows them."""
 

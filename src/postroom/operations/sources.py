@@ -3,7 +3,7 @@
 from collections.abc import Awaitable, Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass, field, replace
-from typing import Self, TypeVar
+from typing import Self
 
 from postroom._internal.arguments import check_arguments
 from postroom._internal.redact import redacted
@@ -30,8 +30,6 @@ from postroom.operations.groups import consumer_of_group, introduce, own_queues
 from postroom.operations.notices import Notice, broker_title, has_outage
 from postroom.operations.selection import known_consumers
 from postroom.store import Query, Store, inbox_route
-
-T = TypeVar("T")
 
 _OTHER_DATABASE = "if the consumer has its own database, set POSTROOM_STORE to that"
 
@@ -183,7 +181,7 @@ class Sources:
             self.warn("not_verified", finding.sentence())
         return store
 
-    async def each(self, read: Callable[[Database], Awaitable[T]]) -> dict[Database, T]:
+    async def each[T](self, read: Callable[[Database], Awaitable[T]]) -> dict[Database, T]:
         """Read every database that is up."""
         results = {}
         for database in self.databases:
@@ -192,7 +190,7 @@ class Sources:
                     results[database] = await read(database)
         return results
 
-    async def optional(
+    async def optional[T](
         self, what: str, read: Callable[[Abilities], Awaitable[Sequence[T]]]
     ) -> list[tuple[Database, T]]:
         """Read something that an answer can do without; any error becomes a warning."""

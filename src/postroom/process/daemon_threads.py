@@ -6,9 +6,7 @@ import threading
 from collections.abc import Callable
 from concurrent.futures import Future
 from queue import Empty, SimpleQueue
-from typing import Any, TypeVar
-
-T = TypeVar("T")
+from typing import Any
 
 
 def thread_queue() -> SimpleQueue[Any]:
@@ -24,7 +22,7 @@ class DaemonThreads:
         self._jobs: SimpleQueue[tuple[Callable[[], Any], Future[Any]]] = thread_queue()
         self._idle = threading.Semaphore(0)
 
-    def submit(self, work: Callable[[], T]) -> Future[T]:
+    def submit[T](self, work: Callable[[], T]) -> Future[T]:
         """Start the work at once."""
         future = Future[T]()
         future.set_running_or_notify_cancel()

@@ -6,7 +6,6 @@ import os
 import socket
 from collections.abc import Awaitable, Callable, Coroutine, Iterable, Mapping, Sequence
 from contextlib import suppress
-from typing import TypeVar
 
 from postroom import events
 from postroom._internal.clock import Clock, SystemClock
@@ -25,8 +24,6 @@ from postroom.relay.route_worker import RouteWorker
 from postroom.relay.store_group import Member, StoreGroup, joined
 from postroom.store import Store
 from postroom.tracing import tracer
-
-T = TypeVar("T")
 
 _HEARTBEAT = 1.0
 """Seconds between two heartbeat events of a loop."""
@@ -226,7 +223,7 @@ class LaneOwner:
             self._wake_all()
         self._store_outage.started = True
 
-    async def _guarded(self, work: Callable[[], Awaitable[T]]) -> T | None:
+    async def _guarded[T](self, work: Callable[[], Awaitable[T]]) -> T | None:
         return await self._store_outage.guard(work, self._stopping)
 
     async def _shut_down(self) -> bool:

@@ -3,7 +3,6 @@
 import asyncio
 from collections.abc import Awaitable, Callable
 from datetime import timedelta
-from typing import TypeVar
 
 from postroom._internal.clock import Clock
 from postroom._internal.tasks import wait_at_most
@@ -11,8 +10,6 @@ from postroom._observers import Observers
 from postroom.errors import StoreError, StoreUnavailable
 from postroom.events import StoreBack, StoreLost
 from postroom.retry import Backoff
-
-T = TypeVar("T")
 
 
 class Outage:
@@ -95,7 +92,7 @@ class StoreOutageGuard:
         """Return whether the relay should wait out this error instead of raising it."""
         return self.started or isinstance(error, StoreUnavailable)
 
-    async def guard(
+    async def guard[T](
         self,
         work: Callable[[], Awaitable[T]],
         stop: asyncio.Event,

@@ -9,7 +9,7 @@ from collections.abc import Awaitable, Callable, Generator, Iterable, Iterator, 
 from contextlib import nullcontext
 from functools import partial
 from itertools import groupby
-from typing import Any, TypeVar, Unpack, cast, overload
+from typing import Any, Unpack, cast, overload
 
 from sqlalchemy import Connection, event
 from sqlalchemy.exc import UnboundExecutionError
@@ -56,8 +56,6 @@ from postroom.sessions.pending import (
 from postroom.sessions.targets import AnySession, Sessions, sync_session, target_of
 from postroom.store import Writer, driver_of
 
-Bound = TypeVar("Bound", bound=Sessions)
-T = TypeVar("T")
 _UNKNOWN_BLOCK = (
     "a chain_headers block ended before this object's events were collected, so they do not get "
     "that block's headers"
@@ -115,7 +113,7 @@ class SessionOutbox:
         self._bind_arguments = dict(bind_arguments or {})
         self._collectors: list[tuple[type[Any], Callable[[Any], Iterable[object]]]] = []
 
-    def bind(self, sessions: Bound) -> Bound:
+    def bind[Bound: Sessions](self, sessions: Bound) -> Bound:
         """Attach the outbox to these sessions, existing and future; return the argument.
 
         Takes a `sessionmaker` or `async_sessionmaker`, a scoped session, a session class, or one
@@ -130,7 +128,7 @@ class SessionOutbox:
             self._begin(target)
         return sessions
 
-    def collect(self, of: type[T], pull: Callable[[T], Iterable[object]]) -> None:
+    def collect[T](self, of: type[T], pull: Callable[[T], Iterable[object]]) -> None:
         """Put the events that instances of this class or its subclasses record.
 
             outbox.collect(Order, lambda order: order.pull_events())

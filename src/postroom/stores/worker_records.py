@@ -8,7 +8,7 @@ import json
 from collections.abc import Iterable, Mapping
 from dataclasses import fields, replace
 from datetime import datetime, timedelta
-from typing import Any, TypeVar, cast
+from typing import Any, cast
 
 from postroom.abilities.workers import (
     FinishedAttempt,
@@ -20,8 +20,6 @@ from postroom.abilities.workers import (
     TypeHistory,
     Worker,
 )
-
-T = TypeVar("T")
 
 _LISTS: Mapping[str, type] = {
     "handlers": HandlerStats,

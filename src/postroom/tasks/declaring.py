@@ -4,7 +4,7 @@ import re
 from collections.abc import Callable
 from dataclasses import dataclass
 from functools import partial
-from typing import Any, ParamSpec, Protocol, TypeVar, Unpack, overload
+from typing import Any, Protocol, Unpack, overload
 
 from postroom._internal.durations import Duration
 from postroom.connections.captures import captures
@@ -16,26 +16,23 @@ from postroom.store import Writer
 from postroom.tasks.options import TaskOptions, check_task_options
 from postroom.tasks.task import BaseTask, Put, Task, registration_of
 
-P = ParamSpec("P")
-R = TypeVar("R")
-R_co = TypeVar("R_co", covariant=True)
 DEFAULT_CONSUMER = "tasks"
 
 
-class WithContext(Protocol[P, R_co]):
+class WithContext[**P, R](Protocol):
     """A function whose first parameter is called `context`."""
 
-    def __call__(self, context: Any, *args: P.args, **kwargs: P.kwargs) -> R_co:
+    def __call__(self, context: Any, *args: P.args, **kwargs: P.kwargs) -> R:
         """Run it."""
         ...
 
 
 class _Decorator(Protocol):
     @overload
-    def __call__(self, function: WithContext[P, R], /) -> Task[P, R]: ...
+    def __call__[**P, R](self, function: WithContext[P, R], /) -> Task[P, R]: ...
 
     @overload
-    def __call__(self, function: Callable[P, R], /) -> Task[P, R]: ...
+    def __call__[**P, R](self, function: Callable[P, R], /) -> Task[P, R]: ...
 
 
 @dataclass(frozen=True)
@@ -129,10 +126,10 @@ class DeclaresTasks:
         raise NotImplementedError
 
     @overload
-    def task(self, function: WithContext[P, R], /) -> Task[P, R]: ...
+    def task[**P, R](self, function: WithContext[P, R], /) -> Task[P, R]: ...
 
     @overload
-    def task(self, function: Callable[P, R], /) -> Task[P, R]: ...
+    def task[**P, R](self, function: Callable[P, R], /) -> Task[P, R]: ...
 
     @overload
     def task(self, /, *, key: str | None = None, **options: Unpack[TaskOptions]) -> _Decorator: ...

@@ -9,10 +9,8 @@ from typing import (
     TYPE_CHECKING,
     Any,
     Concatenate,
-    ParamSpec,
     Protocol,
     Self,
-    TypeVar,
     Unpack,
     overload,
 )
@@ -35,14 +33,11 @@ if TYPE_CHECKING:
     from postroom.tasks.registration import TaskRegistration
 
 _CALL_HEADERS = frozenset({MODULE, POSITIONAL, UNSET})
-P = ParamSpec("P")
-R = TypeVar("R")
-H = TypeVar("H", bound=Callable[..., object])
 Put = Callable[..., Any]
 """Takes a connection, an event and the options of a put."""
 
 
-class _HookWithContext(Protocol[P]):
+class _HookWithContext[**P](Protocol):
     def __call__(self, context: Any, error: str, *args: P.args, **kwargs: P.kwargs) -> object: ...
 
 
@@ -114,7 +109,7 @@ class BaseTask[**P, R]:
     ) -> Callable[Concatenate[str, P], object]: ...
 
     @overload
-    def on_failure(self, *, transaction: bool) -> Callable[[H], H]: ...
+    def on_failure[H: Callable[..., object]](self, *, transaction: bool) -> Callable[[H], H]: ...
 
     def on_failure(
         self, hook: Callable[..., object] | None = None, *, transaction: bool | None = None
@@ -184,7 +179,7 @@ class BaseTask[**P, R]:
             raise TypeError(f"{self.name}.defer(): {error}{fix}") from None
 
 
-class Task(BaseTask[P, R]):
+class Task[**P, R](BaseTask[P, R]):
     """A function that runs in a worker after the caller's transaction has committed.
 
     An annotated parameter also takes a datetime without a time zone, and None if that is its

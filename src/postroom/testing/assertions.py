@@ -2,12 +2,10 @@
 
 from collections.abc import Sequence
 from copy import deepcopy
-from typing import Any, NamedTuple, TypeVar, overload
+from typing import Any, NamedTuple, overload
 
 from postroom.message import Message
 from postroom.tasks.task import BaseTask, registration_of
-
-E = TypeVar("E")
 
 
 class Record(NamedTuple):
@@ -37,7 +35,7 @@ class PutAssertions:
         return [record.message for record in self._read()]
 
     @overload
-    def of(self, kind: type[E]) -> list[E]: ...
+    def of[E](self, kind: type[E]) -> list[E]: ...
 
     @overload
     def of(self, kind: BaseTask[Any, Any]) -> list[dict[str, Any]]: ...
@@ -49,7 +47,7 @@ class PutAssertions:
         return [event for event in self.events if isinstance(event, kind)]
 
     @overload
-    def one(self, kind: type[E]) -> E: ...
+    def one[E](self, kind: type[E]) -> E: ...
 
     @overload
     def one(self, kind: BaseTask[Any, Any]) -> dict[str, Any]: ...

@@ -16,7 +16,7 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, contextmanager, suppress
 from dataclasses import fields, replace
 from datetime import UTC, datetime, timedelta
-from typing import TYPE_CHECKING, Any, Self, TypeVar
+from typing import TYPE_CHECKING, Any, Self
 from unittest.mock import patch
 
 from postroom.app import Postroom
@@ -43,7 +43,6 @@ from postroom.testing.handler_check import Effects, HandlerCheck
 if TYPE_CHECKING:
     from postroom.testing.joined import JoinedConnection
 
-T = TypeVar("T")
 
 _INBOX = "postroom-test"
 _ROUTE = inbox_route(_INBOX)
@@ -388,7 +387,7 @@ class Harness(PutAssertions):
         pages = [await store.find(query, limit=_PAGE) for query in self._puts.queries()]
         return sorted((entry for page in pages for entry in page), key=lambda entry: entry.seq)
 
-    async def _with_store(self, work: Callable[[Store], Awaitable[T]]) -> T:
+    async def _with_store[T](self, work: Callable[[Store], Awaitable[T]]) -> T:
         """Work on a new store if possible, because an open one is tied to its event loop."""
         given = resources_of(self._app).given_store
         if given is not None and resources_of(self._app).loop is not None:
@@ -400,7 +399,7 @@ class Harness(PutAssertions):
         finally:
             await store.close()
 
-    async def _on_app_loop(self, work: Coroutine[Any, Any, T]) -> T:
+    async def _on_app_loop[T](self, work: Coroutine[Any, Any, T]) -> T:
         __tracebackhide__ = True
         loop = resources_of(self._app).loop
         if loop is None or not loop.is_running() or self._is_on_app_loop():
@@ -416,7 +415,7 @@ class Harness(PutAssertions):
         except RuntimeError:
             return False
 
-    def _blocking(self, work: Coroutine[Any, Any, T]) -> T:
+    def _blocking[T](self, work: Coroutine[Any, Any, T]) -> T:
         if resources_of(self._app).given_store is not None and self._is_on_app_loop():
             work.close()
             raise SettingsError(

@@ -7,7 +7,7 @@ from dataclasses import dataclass
 from datetime import timedelta
 from functools import partial
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import Any
 from uuid import uuid4
 
 from postroom.broker import Broker, Builder, Keeper
@@ -19,7 +19,6 @@ from tests.support import kafka, nats, rabbitmq
 from tests.support.servers import Server
 from tests.system.matrix.worker import CONSUMER
 
-T = TypeVar("T")
 GROUPS = (CONSUMER, f"{CONSUMER}-again")
 """Each gets every message."""
 PARTITIONS = 3
@@ -65,7 +64,7 @@ class Place:
 
         return self.do(count)
 
-    def do(self, work: Callable[[Broker], Coroutine[Any, Any, T]]) -> T:
+    def do[T](self, work: Callable[[Broker], Coroutine[Any, Any, T]]) -> T:
         """Do something with a client of its own."""
 
         async def connected() -> T:

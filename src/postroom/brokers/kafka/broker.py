@@ -26,7 +26,7 @@ from contextlib import AbstractAsyncContextManager, aclosing, asynccontextmanage
 from dataclasses import replace
 from datetime import datetime, timedelta
 from functools import partial
-from typing import Any, Literal, TypeVar, TypeVarTuple
+from typing import Any, Literal
 from urllib.parse import parse_qsl
 
 from confluent_kafka import KafkaError, KafkaException
@@ -83,9 +83,6 @@ from postroom.brokers.security import check_security
 from postroom.diagnostics import Problem
 from postroom.errors import BrokerError, BrokerUnavailable, InvalidOperation, SettingsError
 from postroom.message import Message
-
-T = TypeVar("T")
-Arguments = TypeVarTuple("Arguments")
 
 _log = logging.getLogger("postroom.kafka")
 _CHECK_INTERVAL = 5.0

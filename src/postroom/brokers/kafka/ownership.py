@@ -9,11 +9,9 @@ Consumers need none of this, because their `close` destroys them.
 import _thread
 import weakref
 from contextlib import suppress
-from typing import TypeVar, cast
+from typing import cast
 
 from postroom.errors import BrokerUnavailable
-
-T = TypeVar("T")
 
 _clients: dict[object, object] = {}
 """The only lasting reference to each client."""

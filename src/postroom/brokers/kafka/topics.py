@@ -7,7 +7,7 @@ from concurrent.futures import Future
 from contextlib import suppress
 from dataclasses import dataclass
 from traceback import clear_frames
-from typing import Any, Literal, TypeVar
+from typing import Any, Literal
 from weakref import WeakSet
 
 from confluent_kafka import KafkaError, KafkaException, TopicCollection, Uuid
@@ -17,8 +17,6 @@ from postroom.broker import APPLY
 from postroom.brokers.kafka.errors import ConnectionState, describe, error_of
 from postroom.brokers.kafka.ownership import Owner
 from postroom.errors import BrokerError, BrokerUnavailable, RefusedForNow
-
-T = TypeVar("T")
 
 _SLICE = 0.05
 _ANY_TOPIC = "__consumer_offsets"
@@ -328,7 +326,7 @@ class TopicAdmin:
             return error.reason
         return ""
 
-    async def _submit(self, call: Callable[[], T]) -> T:
+    async def _submit[T](self, call: Callable[[], T]) -> T:
         try:
             return call()
         except (KafkaException, ValueError, RuntimeError) as error:

@@ -17,7 +17,7 @@ from dataclasses import replace
 from datetime import timedelta
 from functools import lru_cache
 from itertools import count, starmap
-from typing import Any, TypeVar
+from typing import Any
 from uuid import uuid4
 
 from postroom.abilities.gap_log import UncheckedGaps
@@ -74,8 +74,6 @@ from postroom.errors import (
 )
 from postroom.lane import lane_of
 from postroom.message import Message
-
-T = TypeVar("T")
 
 _REASON_BYTES = 8192
 """Bytes of `max_payload` reserved for a dead letter's reason."""
@@ -676,7 +674,7 @@ class NatsBroker:
             return True
         return not (self._sources.all_foreign or self._has_destinations)
 
-    async def _if_permitted(self, listing: Awaitable[list[T]]) -> list[T]:
+    async def _if_permitted[T](self, listing: Awaitable[list[T]]) -> list[T]:
         """List Postroom's own streams, to which a reader of named streams needs no access."""
         try:
             return await listing

@@ -5,7 +5,7 @@ import re
 from collections import deque
 from contextlib import suppress
 from dataclasses import dataclass
-from typing import Protocol, TypeVar
+from typing import Protocol
 
 from pamqp import commands
 from pamqp import frame as codec
@@ -15,8 +15,6 @@ from postroom._internal.tasks import discard_error
 from postroom.brokers.mapping import decode_text
 from postroom.brokers.rabbitmq import frames
 from postroom.errors import BrokerUnavailable
-
-F = TypeVar("F", bound=Frame)
 
 _SUCCESS = 200
 _NO_CODE = 0
@@ -147,7 +145,7 @@ class Channel:
         self.connection.write(codec.marshal(method, self.number))
         return future
 
-    async def call(self, method: Frame, kind: type[F]) -> F:
+    async def call[F: Frame](self, method: Frame, kind: type[F]) -> F:
         """Send a method and return its reply. A reply not of type `kind` aborts the connection."""
         answer = await self.begin(method)
         if not isinstance(answer, kind):

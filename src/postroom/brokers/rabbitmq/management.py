@@ -7,15 +7,13 @@ from collections.abc import Callable
 from contextlib import closing
 from http import HTTPStatus
 from http.client import HTTPConnection, HTTPException, HTTPSConnection
-from typing import Any, TypeVar
+from typing import Any
 from urllib.parse import quote, urlsplit
 
 from postroom.brokers.rabbitmq.client import Options
 from postroom.brokers.rabbitmq.topology import Binding, Names
 from postroom.brokers.tls import Tls
 from postroom.errors import BrokerUnavailable
-
-T = TypeVar("T")
 
 ENABLE = "add ?management=PORT to the broker URL"
 
@@ -46,7 +44,7 @@ class Management:
         query = "" if statistics else "?disable_stats=true"
         return await asyncio.to_thread(self._get, dict[str, Any], f"{kind}s", name, query=query)
 
-    def _get(self, parse: Callable[[Any], T], resource: str, *names: str, query: str = "") -> T:
+    def _get[T](self, parse: Callable[[Any], T], resource: str, *names: str, query: str = "") -> T:
         url = self._options.url
         parts = ("api", resource, url.vhost, *names)
         path = "/".join([self._url.path.rstrip("/"), *(quote(part, safe="") for part in parts)])

@@ -9,7 +9,7 @@ from collections.abc import AsyncIterator, Awaitable, Coroutine
 from contextlib import asynccontextmanager, suppress
 from dataclasses import dataclass
 from functools import cached_property
-from typing import Any, TypeVar
+from typing import Any
 
 import certifi
 from azure.core.exceptions import AzureError
@@ -25,9 +25,6 @@ from postroom.brokers.servicebus.names import Names, Source
 from postroom.brokers.servicebus.url import Address
 from postroom.brokers.tls import Tls
 from postroom.errors import BrokerUnavailable
-
-T = TypeVar("T")
-H = TypeVar("H", ServiceBusSender, ServiceBusReceiver)
 
 _CLOSE_TIMEOUT = 3.0
 
@@ -69,7 +66,7 @@ class Link[H: (ServiceBusSender, ServiceBusReceiver)]:
                     raise token_error(conditions[-1]) from None
                 raise
 
-    async def call(self, work: Coroutine[Any, Any, T], timeout: float | None = None) -> T:
+    async def call[T](self, work: Coroutine[Any, Any, T], timeout: float | None = None) -> T:
         """Run a method of `sdk`. A timeout raises TimeoutError and closes the link.
 
         The call has its own task, because the SDK can ignore a cancellation or delay it by seconds.
@@ -182,7 +179,7 @@ class Namespace:
         with suppress(Exception):
             await self.tokens.close()
 
-    def _track(self, link: Link[H]) -> Link[H]:
+    def _track[H: (ServiceBusSender, ServiceBusReceiver)](self, link: Link[H]) -> Link[H]:
         if self._closed:
             raise BrokerUnavailable(CLOSED)
         self._links.add(link)

@@ -13,7 +13,7 @@ from collections.abc import AsyncIterator, Callable, Coroutine, Iterable, Sequen
 from contextlib import AsyncExitStack, asynccontextmanager, suppress
 from datetime import UTC, datetime
 from itertools import islice, takewhile
-from typing import Any, TypeVar
+from typing import Any
 
 from azure.core.exceptions import AzureError
 from azure.servicebus import ServiceBusReceivedMessage
@@ -38,8 +38,6 @@ from postroom.errors import (
     RefusedForNow,
     TopologyMissing,
 )
-
-T = TypeVar("T")
 
 _PAGE = 100
 _BATCH = 50
@@ -174,7 +172,7 @@ class _Queue:
     async def _page(self, start: int, count: int) -> list[ServiceBusReceivedMessage]:
         return await self._call(lambda: self._sdk.peek_messages(count, sequence_number=start))
 
-    async def _call(self, request: Callable[[], Coroutine[Any, Any, T]], extra: float = 0) -> T:
+    async def _call[T](self, request: Callable[[], Coroutine[Any, Any, T]], extra: float = 0) -> T:
         until = self.now() + self.timeout
         while True:
             try:

@@ -8,7 +8,7 @@ from collections.abc import AsyncIterable, Awaitable, Callable
 from contextlib import suppress
 from dataclasses import dataclass
 from http import HTTPStatus
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import TYPE_CHECKING, Any
 
 from azure.core.exceptions import ResourceNotFoundError
 
@@ -23,8 +23,7 @@ from postroom.errors import BrokerUnavailable, ListingUnavailable, TopologyMissi
 if TYPE_CHECKING:
     from azure.servicebus.aio.management import ServiceBusAdministrationClient
 
-T = TypeVar("T")
-type Request[T] = Callable[["ServiceBusAdministrationClient"], Awaitable[T]]
+type Request[T] = Callable[[ServiceBusAdministrationClient], Awaitable[T]]
 
 BASIC = "Basic"
 _PAUSES = (0.2, 0.5, 1.0, 2.0)
@@ -133,7 +132,7 @@ class Management:
             lambda: self.get(source, lambda sdk: sdk.get_rule(topic, subscription, name)),
         )
 
-    async def get(self, what: object, request: Request[T]) -> T | None:
+    async def get[T](self, what: object, request: Request[T]) -> T | None:
         """Read something; None if it does not exist."""
         action, now = f"reading {what}", asyncio.get_running_loop().time
         until, reason = self._denied.get(action, (-math.inf, ""))
@@ -147,7 +146,7 @@ class Management:
             self._denied[action] = now() + _DENIED_FOR, error.reason
             raise
 
-    async def list_of(
+    async def list_of[T](
         self, what: str, pages: Callable[[ServiceBusAdministrationClient], AsyncIterable[T]]
     ) -> list[T]:
         """Read all pages of a listing; empty if its parent does not exist."""
@@ -179,7 +178,7 @@ class Management:
         with suppress(TopologyMissing):
             await self._send(f"deleting {what}", request)
 
-    async def _send(
+    async def _send[T](
         self, action: str, request: Request[T], find: Callable[[], Awaitable[object]] | None = None
     ) -> T | None:
         sdk = await self._connect()

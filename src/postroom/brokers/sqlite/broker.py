@@ -10,7 +10,6 @@ from datetime import timedelta
 from functools import partial
 from pathlib import Path
 from sqlite3 import Connection
-from typing import TypeVar
 from uuid import uuid4
 
 from postroom._internal.clock import LONGEST_TIMEOUT, Clock, SystemClock, check_span, to_micros
@@ -30,8 +29,6 @@ from postroom.brokers.sqlite.watcher import Watcher
 from postroom.brokers.sqlite.worker import Work, Worker
 from postroom.errors import BrokerError, BrokerUnavailable, OutcomeUnknown
 from postroom.message import Message
-
-T = TypeVar("T")
 
 _ABANDONED: list[Worker] = []
 _HEARTBEATS_PER_LEASE = 4
@@ -310,10 +307,10 @@ class EmbeddedBroker:
         self._get_worker()
         return await asyncio.to_thread(_is_absent, self.path, access)
 
-    async def _read(self, work: Work[T]) -> T:
+    async def _read[T](self, work: Work[T]) -> T:
         return await _wrapped(self._get_worker().read(work, lock_timeout=self._lock_timeout))
 
-    async def _change(self, work: Work[T]) -> T:
+    async def _change[T](self, work: Work[T]) -> T:
         job = self._get_worker().write(work, lock_timeout=self._lock_timeout, durable=True)
         try:
             return await _wrapped(job)

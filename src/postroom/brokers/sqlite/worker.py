@@ -10,14 +10,13 @@ from dataclasses import dataclass, field
 from itertools import groupby
 from pathlib import Path
 from queue import Empty, SimpleQueue
-from typing import Any, TypeVar
+from typing import Any
 
 from postroom.brokers.sqlite.file import BrokerFile, LockTimeout
 from postroom.errors import BrokerUnavailable, DeliveryLost
 from postroom.process.daemon_threads import thread_queue
 
-T = TypeVar("T")
-Work = Callable[[sqlite3.Connection], T]
+type Work[T] = Callable[[sqlite3.Connection], T]
 
 _MAX_BATCH = 256
 
@@ -73,7 +72,7 @@ class Worker:
         self._thread = threading.Thread(target=self._run, name="postroom-broker", daemon=True)
         self._thread.start()
 
-    def write(self, work: Work[T], *, lock_timeout: float, durable: bool = False) -> Future[T]:
+    def write[T](self, work: Work[T], *, lock_timeout: float, durable: bool = False) -> Future[T]:
         """Run the work in a write transaction, waiting up to `lock_timeout` seconds for the lock.
 
         The future can be cancelled until the lock is acquired. It fails with BrokerUnavailable or
@@ -82,13 +81,13 @@ class Worker:
         """
         return self._submit(_Job(work, time.monotonic() + lock_timeout, durable=durable))
 
-    def write_unless(
+    def write_unless[T](
         self, peek: Work[T | None], work: Work[T], *, lock_timeout: float
     ) -> Future[T]:
         """Run the work in a write transaction, unless the read-only `peek` returns a result."""
         return self._submit(_Job(work, time.monotonic() + lock_timeout, peek=peek))
 
-    def read(self, work: Work[T], *, lock_timeout: float) -> Future[T]:
+    def read[T](self, work: Work[T], *, lock_timeout: float) -> Future[T]:
         """Run the work without a transaction."""
         return self._submit(_Job(work, time.monotonic() + lock_timeout, writes=False))
 

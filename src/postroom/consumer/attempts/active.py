@@ -3,11 +3,9 @@
 import asyncio
 from collections.abc import Coroutine, Hashable, Sequence
 from dataclasses import dataclass
-from typing import Any, TypeVar
+from typing import Any
 
 from postroom.broker import Delivery
-
-T = TypeVar("T")
 
 
 @dataclass(frozen=True, slots=True, eq=False)
@@ -31,7 +29,7 @@ class ActiveTasks:
         """By id: messages that were stored in the inbox while this task was handling them."""
         self._tasks: set[asyncio.Task[Any]] = set()
 
-    def start(self, work: Coroutine[Any, Any, T]) -> asyncio.Task[T]:
+    def start[T](self, work: Coroutine[Any, Any, T]) -> asyncio.Task[T]:
         """Run the work in a task."""
         task = asyncio.create_task(work)
         self._tasks.add(task)

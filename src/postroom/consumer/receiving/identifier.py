@@ -7,7 +7,7 @@ the message counts as sensitive if any of the consumer's classes is.
 from collections import deque
 from collections.abc import Callable
 from dataclasses import dataclass, replace
-from typing import Protocol, TypeVar, cast
+from typing import Protocol, cast
 
 from postroom._internal.sensitive_errors import hide_text
 from postroom.broker import Delivery, Sample, Source
@@ -44,7 +44,6 @@ from postroom.message import Message, is_sensitive, new_id, with_identity
 from postroom.retry import RetryAfter
 from postroom.route import task_name
 
-T = TypeVar("T")
 _IGNORED_BEFORE_WARNING = 20
 
 
@@ -113,7 +112,7 @@ class Identifier:
     def _warn_later(self, problem: str, fix: str) -> None:
         self._unreported.append((problem, fix))
 
-    async def run(self, work: Callable[[], T]) -> T:
+    async def run[T](self, work: Callable[[], T]) -> T:
         """Run work that identifies or decodes; in a thread if a codec may block."""
         if not self._may_block:
             return work()

@@ -6,7 +6,6 @@ would look like a failover, and a delivery could overtake a stored message of it
 
 from contextlib import suppress
 from datetime import timedelta
-from typing import TypeVar
 
 from postroom.abilities.reserved_rows import probe_id
 from postroom.abilities.store_extensions import CallGroups
@@ -19,8 +18,6 @@ from postroom.diagnostics import Problem
 from postroom.errors import StoreError, StoreUnavailable
 from postroom.statement import Statement
 from postroom.store import Local, Located, SnapshotCheck, Store, driver_of
-
-T = TypeVar("T")
 
 
 class ReadFromReplicaError(StoreUnavailable):

@@ -12,7 +12,7 @@ from collections.abc import Callable, Sequence
 from contextlib import suppress
 from functools import partial
 from itertools import count
-from typing import NamedTuple, TypeVar, cast
+from typing import NamedTuple, cast
 
 from postroom._internal.tasks import timeout_after
 from postroom.abilities.reserved_rows import probe_id
@@ -42,7 +42,6 @@ from postroom.statement import Statement
 from postroom.store import StartLookup
 from postroom.tracing import ProcessSpan
 
-T = TypeVar("T")
 HandledMessages = Callable[[], Sequence[Message]]
 """Returns, just before the commit, the messages whose inbox rows commit with all other work."""
 
@@ -118,7 +117,7 @@ class CommitCheck:
                 )
         return NO_COMMIT
 
-    async def run_confirmed(
+    async def run_confirmed[T](
         self,
         work: Work[T],
         cause: Message | None,

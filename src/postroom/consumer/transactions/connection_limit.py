@@ -8,9 +8,6 @@ import asyncio
 import time
 from collections import deque
 from collections.abc import Awaitable, Callable
-from typing import TypeVar
-
-T = TypeVar("T")
 
 _RETRY_SECONDS = 2.0
 """How long after a refusal transactions queue, before they try for more connections."""
@@ -35,7 +32,7 @@ class ConnectionQueue:
         self._ended = 0
         self._queue_until = 0.0
 
-    async def run(self, transaction: Callable[[], Awaitable[T]]) -> T:
+    async def run[T](self, transaction: Callable[[], Awaitable[T]]) -> T:
         """Run the transaction; raise its refusal if there is no connection to wait for."""
         began = time.monotonic()
         if self._waiting and began < self._queue_until:

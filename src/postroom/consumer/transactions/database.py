@@ -8,7 +8,7 @@ from collections import defaultdict
 from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 from contextlib import AbstractAsyncContextManager, nullcontext, suppress
 from datetime import UTC, datetime, timedelta
-from typing import TypeVar, cast
+from typing import cast
 
 from postroom import events
 from postroom._derived_ids import RowCheck
@@ -68,8 +68,6 @@ from postroom.store import (
     inbox_route,
 )
 from postroom.tracing import NO_SPAN, ProcessSpan
-
-T = TypeVar("T")
 
 _MAX_DISCARDS, _DISCARD_SECONDS = 32, 0.5
 """How many connections to an old primary one probe discards, and for how long."""
@@ -161,7 +159,7 @@ class ConsumerDatabase:
         self._failed: dict[str, float] = {}
         """The statements that have failed since the last successful probe, and when."""
 
-    def run(
+    def run[T](
         self,
         work: Work[T],
         cause: Message | None = None,
@@ -211,7 +209,7 @@ class ConsumerDatabase:
 
         return await self._write(work)
 
-    async def _write(self, work: Work[T]) -> T:
+    async def _write[T](self, work: Work[T]) -> T:
         async def fenced(transaction: Transaction) -> T:
             result = await self.locks.track(work(transaction))
             await self.fence.require(transaction.joined)
@@ -281,7 +279,7 @@ class ConsumerDatabase:
             types = await self.executor.dry_run(lambda each: self.locks.track(find_types(each)))
         return await self._write(store)
 
-    async def _try_twice(self, store: Callable[[], Awaitable[T]]) -> T:
+    async def _try_twice[T](self, store: Callable[[], Awaitable[T]]) -> T:
         try:
             return await self._try_store(store)
         except Exception as error:
@@ -289,7 +287,7 @@ class ConsumerDatabase:
             await self.raise_if_outage(error)
         return await self._try_store(store)
 
-    async def _try_store(self, store: Callable[[], Awaitable[T]]) -> T:
+    async def _try_store[T](self, store: Callable[[], Awaitable[T]]) -> T:
         try:
             return await store()
         except Exception as error:

@@ -23,7 +23,7 @@ from contextvars import Context as EmptyContext
 from contextvars import copy_context
 from dataclasses import dataclass, replace
 from functools import partial
-from typing import Any, TypeVar, cast
+from typing import Any, cast
 
 from postroom._derived_ids import connections_in_use, without_cause
 from postroom._internal.tasks import timeout_after
@@ -69,13 +69,11 @@ from postroom.statement import Statement
 from postroom.store import driver_of
 from postroom.tracing import NO_SPAN, ProcessSpan
 
-T = TypeVar("T")
-
 _NOTHING = nullcontext()
 _KILL_WITHIN = 2.0
 """Seconds to wait for a connection on which to stop an interrupted handler's MySQL statement."""
 
-Work = Callable[["Transaction"], Awaitable[T]]
+type Work[T] = Callable[[Transaction], Awaitable[T]]
 """The body of a transaction; it may await only that transaction."""
 
 
@@ -103,7 +101,7 @@ class Executor:
         self._threads = ThreadPool(options.concurrency + 2, f"postroom-{options.name}")
         self._queue = ConnectionQueue(self._warn_of_limit)
 
-    async def run(
+    async def run[T](
         self, work: Work[T], cause: Message | None = None, span: ProcessSpan = NO_SPAN
     ) -> T:
         """Run `work` in a new transaction and commit; an error or a cancellation rolls it back.
@@ -119,7 +117,7 @@ class Executor:
         fix = "lower `concurrency` or the size of the pool; see docs/guides/hosted-databases.md"
         Observers(self.options.observers).emit(warning(self.options.name, problem, fix))
 
-    async def _run(self, work: Work[T], cause: Message | None, span: ProcessSpan) -> T:
+    async def _run[T](self, work: Work[T], cause: Message | None, span: ProcessSpan) -> T:
         was_guess = self._is_guess
         transact = partial(self._transact, work, cause, span)
         job = TaskJob(transact) if self._is_async else ThreadJob(transact)
@@ -146,7 +144,7 @@ class Executor:
             handler_pools.used_at = time.monotonic()
         return await self._run(work, cause, span)
 
-    async def dry_run(self, work: Work[T]) -> T:
+    async def dry_run[T](self, work: Work[T]) -> T:
         """Run `work` in a new transaction, roll it back, and return the result."""
         results: list[T] = []
 
@@ -162,7 +160,7 @@ class Executor:
         """Stop the handler threads."""
         self._threads.close()
 
-    async def _transact(
+    async def _transact[T](
         self, work: Work[T], cause: Message | None, span: ProcessSpan, job: Job
     ) -> T:
         """Begin, work and commit, in the job's task or thread."""

@@ -8,7 +8,7 @@ from contextlib import AbstractAsyncContextManager, nullcontext
 from dataclasses import dataclass
 from datetime import timedelta
 from functools import partial
-from typing import Any, TypeVar
+from typing import Any
 
 from postroom import events
 from postroom._internal.cache import BoundedCache
@@ -19,8 +19,6 @@ from postroom.consumer.transactions.executor import Interruptible, Transaction
 from postroom.errors import HandlerTimeout
 from postroom.message import Message
 from postroom.store import driver_of
-
-T = TypeVar("T")
 
 _LOCK_TIMEOUT = 2.0
 _MIN_DELAY, _MAX_DELAY = 1.0, 10.0
@@ -125,7 +123,7 @@ class LockWaits:
         self._report(f"message {message.id} waits, because {LOCKED}", seconds, stalled=False)
         return delay
 
-    async def track(self, write: Awaitable[T]) -> T:
+    async def track[T](self, write: Awaitable[T]) -> T:
         """Await the write; `watch` reports it if it takes too long."""
         self._running[write] = time.monotonic()
         try:

@@ -3,12 +3,8 @@
 import asyncio
 from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import dataclass, field
-from typing import TypeVar
 
 from postroom._internal.tasks import wait_at_most
-
-T = TypeVar("T")
-R = TypeVar("R")
 
 _MAX_WAIT = 0.05
 """Seconds that a group waits for the previous one, which may be stuck on a lock."""
@@ -30,7 +26,7 @@ class SharedStep[T]:
         self._waiting: _Group[T] | None = None
         self._running: _Group[T] | None = None
 
-    async def run(
+    async def run[R](
         self, item: T, *, success: R, alone: Callable[[], Awaitable[R]], linger: float = 0
     ) -> R:
         """Return `success` if the step succeeded for a whole group, or else call `alone`.

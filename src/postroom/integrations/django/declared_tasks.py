@@ -6,7 +6,7 @@ from contextlib import suppress
 from dataclasses import replace
 from datetime import datetime
 from pkgutil import resolve_name
-from typing import Any, ParamSpec, Protocol, TypeVar, Unpack, cast, overload
+from typing import Any, Protocol, Unpack, cast, overload
 
 from django.apps import apps
 from django.conf import settings
@@ -35,15 +35,12 @@ from postroom.tasks.declaring import DEFAULT_CONSUMER, Declarer, WithContext, re
 from postroom.tasks.options import TaskOptions
 from postroom.tasks.task import BaseTask
 
-P = ParamSpec("P")
-R = TypeVar("R")
-C = TypeVar("C", bound=Consumer)
 _log = logging.getLogger("postroom")
 _consumers: dict[str, DjangoConsumer] = {}
 """The consumers that have tasks, by name."""
 
 
-class DjangoTask(BaseTask[P, R]):
+class DjangoTask[**P, R](BaseTask[P, R]):
     """A function that runs in `manage.py postroom run` after the atomic block has committed."""
 
     @overload
@@ -86,10 +83,10 @@ class DjangoTask(BaseTask[P, R]):
 
 class _Decorator(Protocol):
     @overload
-    def __call__(self, function: WithContext[P, R], /) -> DjangoTask[P, R]: ...
+    def __call__[**P, R](self, function: WithContext[P, R], /) -> DjangoTask[P, R]: ...
 
     @overload
-    def __call__(self, function: Callable[P, R], /) -> DjangoTask[P, R]: ...
+    def __call__[**P, R](self, function: Callable[P, R], /) -> DjangoTask[P, R]: ...
 
 
 @overload

@@ -7,7 +7,7 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, asynccontextmanager, contextmanager
 from dataclasses import dataclass, field, fields, replace
 from datetime import UTC, datetime
-from typing import Any, TypeVar, overload
+from typing import Any, overload
 from unittest.mock import patch
 
 from asgiref.sync import AsyncToSync, SyncToAsync, ThreadSensitiveContext
@@ -39,7 +39,6 @@ from postroom.tasks.task import BaseTask
 from postroom.testing import delivering, handler_check
 from postroom.testing.assertions import calls_of
 
-T = TypeVar("T")
 _MAX_ROUNDS = 100
 
 

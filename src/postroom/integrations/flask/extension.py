@@ -20,8 +20,9 @@ from postroom.codecs.encoding import PutOptions
 from postroom.connections import SqlalchemySession, SyncConnection
 from postroom.connections.late_puts import note_failure
 from postroom.consumer import Consumer
+from postroom.consumer.handlers import Middleware
 from postroom.consumer.middleware import as_middleware
-from postroom.consumer.options import ConsumerArguments, M
+from postroom.consumer.options import ConsumerArguments
 from postroom.drivers import open_store
 from postroom.errors import SettingsError
 from postroom.integrations.flask.scope import context_per_message, transactions
@@ -169,7 +170,7 @@ class FlaskPostroom(DeclaresTasks):
     def _task_store(self) -> Store:
         return self.for_app().store
 
-    def middleware(self, function: M) -> M:
+    def middleware[M: Middleware](self, function: M) -> M:
         """Add a middleware to all consumers; see `Consumer.middleware`."""
         self._middleware.append(as_middleware(function))
         return function

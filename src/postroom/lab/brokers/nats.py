@@ -6,7 +6,6 @@ from contextlib import suppress
 from dataclasses import replace
 from datetime import timedelta
 from functools import partial
-from typing import TypeVar
 
 from nats import connect
 from nats.aio.client import Client
@@ -22,7 +21,6 @@ from postroom.lab.brokers.urls import host_and_port, split_options
 from postroom.lab.errors import Unavailable
 from postroom.lab.servers.nats import any_server
 
-T = TypeVar("T")
 _PORT = 4222
 _SIZE_LIMIT = 400_000
 """The stream's size limit in bytes: above most scenarios' messages, below the outbox's limit."""
@@ -156,7 +154,7 @@ class NatsShop(Proxyable):
 
         self._request(change)
 
-    def _request(self, work: Callable[[JetStreamContext], Awaitable[T]]) -> T:
+    def _request[T](self, work: Callable[[JetStreamContext], Awaitable[T]]) -> T:
         """Run a JetStream request, connecting if necessary. Raises Unavailable."""
 
         async def request() -> T:

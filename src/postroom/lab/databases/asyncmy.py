@@ -5,7 +5,7 @@ import logging
 from collections.abc import AsyncIterator, Callable, Coroutine, Mapping, Sequence
 from contextlib import asynccontextmanager
 from functools import cache, partial
-from typing import Any, TypeVar
+from typing import Any
 
 import asyncmy
 
@@ -19,8 +19,6 @@ from postroom.lab.databases.mysql_client import (
 )
 from postroom.message import Message
 from postroom.outbox import Outbox
-
-T = TypeVar("T")
 
 # asyncmy logs the server's warnings, which would end up among the lab's results.
 logging.getLogger("asyncmy").addHandler(logging.NullHandler())
@@ -58,7 +56,7 @@ class AsyncmySession:
         """Disconnect."""
         self._call(_close(self._connection))
 
-    def _call(self, work: Coroutine[Any, Any, T]) -> T:
+    def _call[T](self, work: Coroutine[Any, Any, T]) -> T:
         return self._loop_thread.run(asyncio.wait_for(work, self._timeout))
 
 

@@ -4,7 +4,6 @@ import signal
 import time
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
 from contextlib import asynccontextmanager, contextmanager
-from typing import TypeVar
 
 from postroom.lab.async_helpers import run_shielded
 from postroom.lab.databases.provider import DatabaseServer
@@ -15,7 +14,6 @@ from postroom.lab.harness import Harness
 from postroom.lab.servers.mysql import MysqlServer
 from postroom.lab.servers.postgresql import PostgresqlServer
 
-_S = TypeVar("_S", PostgresqlServer, MysqlServer)
 _TRACK = "server"
 _TIMEOUT = 20.0
 _POLL_INTERVAL = 0.05
@@ -43,7 +41,7 @@ def server(harness: Harness) -> DatabaseServer:
     return harness.deployment.server
 
 
-def server_of[S: (PostgresqlServer, MysqlServer)](harness: Harness, kind: type[_S]) -> _S:
+def server_of[S: (PostgresqlServer, MysqlServer)](harness: Harness, kind: type[S]) -> S:
     """Return the server, for a scenario that needs this kind."""
     found = server(harness)
     if not isinstance(found, kind):

@@ -3,7 +3,6 @@
 from abc import ABC, abstractmethod
 from contextlib import ExitStack, closing
 from pathlib import Path
-from typing import TypeVar
 
 from postroom.lab.async_helpers import run_shielded
 from postroom.lab.environment import Environment, run_sql
@@ -13,16 +12,16 @@ from postroom.lab.servers.mysql import MysqlServer
 from postroom.lab.servers.postgresql import PostgresqlServer
 from postroom.lab.servers.proxy import Proxy
 
-_S = TypeVar("_S", PostgresqlServer, MysqlServer)
-
 
 class ServerPair[S: (PostgresqlServer, MysqlServer)](ABC):
     """The shop's processes connect through a proxy; the lab reads the primary directly."""
 
-    def __init__(self, harness: Harness, primary: _S, standby: _S) -> None:
+    def __init__[S: (PostgresqlServer, MysqlServer)](
+        self, harness: Harness, primary: S, standby: S
+    ) -> None:
         """Start the proxy; `standby` is not running yet."""
-        self.primary: _S = primary
-        self.standby: _S = standby
+        self.primary: S = primary
+        self.standby: S = standby
         self._harness = harness
         cleanup = ExitStack()
         self._proxy = cleanup.enter_context(Proxy("127.0.0.1", primary.port))

@@ -3,19 +3,16 @@
 import shutil
 from collections.abc import Callable
 from pathlib import Path
-from typing import TypeVar
 
 from postroom.lab.harness import Harness
 from postroom.lab.servers.mysql import MysqlServer
 from postroom.lab.servers.postgresql import PostgresqlServer, new_home
 from postroom.lab.servers.small_disk import SmallDisk
 
-_S = TypeVar("_S", PostgresqlServer, MysqlServer, SmallDisk)
-
 
 def extra_server[S: (PostgresqlServer, MysqlServer, SmallDisk)](
-    harness: Harness, create: Callable[[Path], _S], *pid_files: str
-) -> _S:
+    harness: Harness, create: Callable[[Path], S], *pid_files: str
+) -> S:
     """Return a server in a new folder, not started."""
     home, manifest = new_home("extra"), harness.deployment.manifest
     manifest.add_server(home, *pid_files)

@@ -253,7 +253,7 @@ def _is_filled_in(given: object, written: object) -> bool:
     if isinstance(given, dict) and isinstance(written, dict) and given:
         return any(_is_filled_in(value, written.get(name)) for name, value in given.items())
     if isinstance(given, list) and isinstance(written, list) and given:
-        return any(map(_is_filled_in, given, written))
+        return any(map(_is_filled_in, given, written, strict=False))
     return given in (None, "", [], {}) and bool(written)
 
 

@@ -5,7 +5,7 @@ The document is only data: nothing that it names is imported or fetched.
 
 import json
 from pathlib import Path
-from typing import Any, NamedTuple, TypeVar
+from typing import Any, NamedTuple
 
 import msgspec
 from msgspec import field
@@ -16,7 +16,6 @@ from postroom.message import Message
 from postroom.operations.contracts.document import FORMAT, FORMAT_KEY
 from postroom.route import Route
 
-T = TypeVar("T")
 _WRITE_IT = "write it with `postroom asyncapi` in the producer's project"
 
 

@@ -19,13 +19,11 @@ import threading
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import contextmanager, suppress
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import Any
 
 from postroom.connections import mssql_errors
 from postroom.errors import StoreError
 from postroom.stores.mssql.url import Url
-
-T = TypeVar("T")
 
 _VARIABLE = "FREETDSCONF"
 _CA_FILE = "ca file"

@@ -5,11 +5,9 @@ import threading
 from collections.abc import Callable
 from concurrent.futures import Future
 from queue import SimpleQueue
-from typing import Any, TypeVar
+from typing import Any
 
 from postroom.process.daemon_threads import thread_queue
-
-T = TypeVar("T")
 
 
 class ConnectionThread:
@@ -24,7 +22,7 @@ class ConnectionThread:
             target=self._work, args=(connect,), name="postroom-mssql", daemon=True
         ).start()
 
-    async def run(self, job: Callable[[Any], T]) -> T:
+    async def run[T](self, job: Callable[[Any], T]) -> T:
         """Return the job's result. If cancelled, a job that has started still runs to its end."""
         result: Future[T] = Future()
         self._jobs.put((job, result))

@@ -19,7 +19,7 @@ from collections.abc import AsyncIterator, Awaitable, Callable, Collection, Sequ
 from contextlib import asynccontextmanager, suppress
 from datetime import timedelta
 from functools import partial
-from typing import Any, TypeVar, cast
+from typing import Any, cast
 
 from postroom.abilities.lock_holders import LockHolders
 from postroom.connections.outages import mysql_number
@@ -37,8 +37,6 @@ from postroom.stores.polling.transaction import Transaction
 from postroom.stores.rows import text_of
 from postroom.stores.sql import migrations
 from postroom.stores.sql.statements import Values
-
-T = TypeVar("T")
 
 _CREATE_DENIED = 1142
 _UNKNOWN_VARIABLE = 1193
@@ -112,7 +110,7 @@ class _MysqlCaller(Caller):
         calls = await self.rows(self.sql[query], row)
         return {**row, "id": bytes.fromhex(text_of(calls[0][0]))} if calls else None
 
-    async def _in_turn(self, row: Values, lock: Callable[[], Awaitable[T]]) -> T:
+    async def _in_turn[T](self, row: Values, lock: Callable[[], Awaitable[T]]) -> T:
         """Let one insert at a time wait for a claim: if that rolls back, two would deadlock.
 
         InnoDB does not see who waits for the turn, a named lock. So the turn passes on after about
@@ -170,7 +168,7 @@ class _MysqlCaller(Caller):
     async def rows(self, sql: str, values: Values) -> Sequence[Sequence[Any]]:
         return await self._execute(self.executor.rows, sql, values)
 
-    async def _execute(
+    async def _execute[T](
         self, run: Callable[[str, Row], Awaitable[T]], sql: str, values: Values
     ) -> T:
         bound = await self._bind_checked(sql, values)

@@ -1,6 +1,6 @@
 """Run the shared SQL procedures on a polling store."""
 
-from typing import TypeVar, cast
+from typing import cast
 
 from postroom.stores.polling import transaction
 from postroom.stores.polling.actions import StepwiseActions
@@ -8,8 +8,6 @@ from postroom.stores.polling.pool import Pool
 from postroom.stores.polling.server import Mode
 from postroom.stores.sql.dialect import Batch, Procedure, Transaction
 from postroom.stores.sql.queries import Migration
-
-T = TypeVar("T")
 
 
 class PollingDialect(StepwiseActions):
@@ -19,17 +17,17 @@ class PollingDialect(StepwiseActions):
         self._pool = pool
         self.location = location
 
-    async def read(
+    async def read[T](
         self, procedure: Procedure[T], *, admin: bool = False, checked: bool = True
     ) -> T:
         """Run the procedure on one snapshot."""
         return await self._pool.run(Mode.READ, procedure, slow=admin, checked=checked)
 
-    async def write(self, procedure: Procedure[T], *, admin: bool = False) -> T:
+    async def write[T](self, procedure: Procedure[T], *, admin: bool = False) -> T:
         """Run the procedure and commit."""
         return await self._pool.run(Mode.WRITE, procedure, slow=admin)
 
-    async def alter(self, procedure: Procedure[T]) -> T:
+    async def alter[T](self, procedure: Procedure[T]) -> T:
         """Run a procedure that changes the schema, under the migration lock."""
         return await self._pool.run(Mode.ALTER, procedure, slow=True, checked=False)
 

@@ -6,7 +6,6 @@ import time
 from collections.abc import Awaitable, Callable, Mapping
 from contextlib import suppress
 from dataclasses import dataclass
-from typing import TypeVar
 
 from postroom._internal.tasks import timeout_after, timeout_at, to_its_end
 from postroom.connections.outages import too_many_connections, wrong_server
@@ -16,8 +15,7 @@ from postroom.stores.current_server import CurrentServer
 from postroom.stores.polling.server import Cause, Connection, Mode, Server, Timeouts
 from postroom.stores.polling.transaction import Transaction
 
-T = TypeVar("T")
-Procedure = Callable[[Transaction], Awaitable[T]]
+type Procedure[T] = Callable[[Transaction], Awaitable[T]]
 
 _TRIES = 5
 """The most tries of a transaction after a deadlock, or on a connection that was already dead."""
@@ -142,7 +140,7 @@ class Pool:
             await connection.commit()
         return identity
 
-    async def run(
+    async def run[T](
         self,
         mode: Mode | None,
         procedure: Procedure[T],
@@ -160,7 +158,7 @@ class Pool:
         work = self._retrying(mode, procedure, slow=slow, checked=checked)
         return await (to_its_end(work) if mode is Mode.WRITE else work)
 
-    async def _retrying(
+    async def _retrying[T](
         self, mode: Mode | None, procedure: Procedure[T], *, slow: bool, checked: bool
     ) -> T:
         for left in reversed(range(_TRIES)):
@@ -181,7 +179,7 @@ class Pool:
             await asyncio.sleep(random.uniform(0.001, 0.02))  # noqa: S311
         raise AssertionError("unreachable")
 
-    async def _transaction(
+    async def _transaction[T](
         self, mode: Mode | None, procedure: Procedure[T], this: _Try, *, slow: bool
     ) -> T:
         timeout = self._timeouts.slow if slow else self._timeouts.statement

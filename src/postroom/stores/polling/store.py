@@ -5,7 +5,7 @@ from collections.abc import Collection, Sequence
 from dataclasses import replace
 from datetime import datetime, timedelta
 from functools import partial
-from typing import Any, TypeVar
+from typing import Any
 
 from postroom._internal.clock import (
     LONGEST_TIMEOUT,
@@ -36,8 +36,6 @@ from postroom.stores.sql.overdue import place_overdue
 from postroom.stores.sql.queries import load_migrations, load_queries
 from postroom.stores.sql.servers import ServerStore
 from postroom.stores.sql.statements import Values
-
-T = TypeVar("T")
 
 POLL_INTERVAL = timedelta(milliseconds=50)
 _BATCH = 1_000
@@ -278,7 +276,7 @@ class PollingStore(ServerStore):
                 pending.ready.add(text_of(route))
         return pending
 
-    async def _query_once(self, query: dialect.Procedure[T]) -> T:
+    async def _query_once[T](self, query: dialect.Procedure[T]) -> T:
         return await self._pool.run(None, query)
 
     # Methods for operators

@@ -6,7 +6,7 @@ from collections.abc import AsyncIterator, Awaitable, Callable, Mapping, Sequenc
 from contextlib import asynccontextmanager, suppress
 from dataclasses import dataclass
 from datetime import timedelta
-from typing import Any, TypeVar
+from typing import Any
 
 from postroom._internal.redact import redacted
 from postroom._internal.tasks import discard_error, timeout_after, to_its_end
@@ -38,8 +38,7 @@ from postroom.stores.postgresql.stalled_sessions import (
 from postroom.stores.postgresql.transaction import Transaction
 from postroom.stores.sql.unsupported_servers import refuse_by_name
 
-T = TypeVar("T")
-Procedure = Callable[[Transaction], Awaitable[T]]
+type Procedure[T] = Callable[[Transaction], Awaitable[T]]
 
 OLDEST_SERVER = 13
 """The first version with pg_current_xact_id()."""
@@ -208,13 +207,15 @@ class Database:
         connection.remove_termination_listener(self._note_loss)
         connection.terminate()
 
-    async def read(self, procedure: Procedure[T], *, slow: bool = False, checked: bool = True) -> T:
+    async def read[T](
+        self, procedure: Procedure[T], *, slow: bool = False, checked: bool = True
+    ) -> T:
         """Run `procedure` in a read-only READ COMMITTED transaction and return its result."""
         if checked:
             await self._ensure()
         return await self._run("begin-read", procedure, slow=slow)
 
-    async def write(
+    async def write[T](
         self, procedure: Procedure[T], *, slow: bool = False, checked: bool = True
     ) -> T:
         """Run `procedure` in a transaction and return its result after the commit.
@@ -226,7 +227,7 @@ class Database:
             await self._ensure()
         return await to_its_end(self._run("begin-write", procedure, slow=slow))
 
-    async def autocommit(self, procedure: Procedure[T]) -> T:
+    async def autocommit[T](self, procedure: Procedure[T]) -> T:
         """Like `write`, but each query is prepared and commits by itself, unless there is a pooler.
 
         After a lost connection, `procedure` is run again although a query may have committed.
@@ -250,7 +251,7 @@ class Database:
             await self._run("begin-read", self.check, slow=False)
             self.checked = True
 
-    async def _run(self, begin: str, procedure: Procedure[T], *, slow: bool) -> T:
+    async def _run[T](self, begin: str, procedure: Procedure[T], *, slow: bool) -> T:
         timeout = self.timeouts.slow if slow else self.timeouts.statement
         for left in reversed(range(_TRIES)):
             try:
@@ -272,7 +273,7 @@ class Database:
                 raise await self.store_error(error) from error
         raise AssertionError("unreachable")
 
-    async def _transaction(self, begin: str, procedure: Procedure[T], timeout: timedelta) -> T:
+    async def _transaction[T](self, begin: str, procedure: Procedure[T], timeout: timedelta) -> T:
         seconds = timeout.total_seconds() + 1
         async with self._connection(seconds) as connection:
             if begin == _AUTOCOMMIT:

@@ -1,7 +1,6 @@
 """Run the shared SQL procedures on PostgreSQL."""
 
 from collections.abc import Sequence
-from typing import TypeVar
 
 from postroom.message import State
 from postroom.stores.actions import set_back
@@ -10,8 +9,6 @@ from postroom.stores.postgresql.database import Database
 from postroom.stores.postgresql.names import Names
 from postroom.stores.sql.dialect import Batch, Match, Procedure, Transaction
 from postroom.stores.sql.queries import Migration
-
-T = TypeVar("T")
 
 
 class PostgresqlDialect:
@@ -22,17 +19,17 @@ class PostgresqlDialect:
         self._names = names
         self.location = database.location
 
-    async def read(
+    async def read[T](
         self, procedure: Procedure[T], *, admin: bool = False, checked: bool = True
     ) -> T:
         """Run the procedure in a read-only transaction."""
         return await self._database.read(procedure, slow=admin, checked=checked)
 
-    async def write(self, procedure: Procedure[T], *, admin: bool = False) -> T:
+    async def write[T](self, procedure: Procedure[T], *, admin: bool = False) -> T:
         """Run the procedure and commit."""
         return await self._database.write(procedure, slow=admin)
 
-    async def alter(self, procedure: Procedure[T]) -> T:
+    async def alter[T](self, procedure: Procedure[T]) -> T:
         """Run a procedure that changes the schema; retries instead of making writers queue."""
         return await schema.alter(self._database, self._names, procedure)
 

@@ -7,7 +7,7 @@ import asyncio
 import time
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
-from typing import Any, TypeVar
+from typing import Any
 
 from asyncpg import InsufficientPrivilegeError
 
@@ -18,8 +18,6 @@ from postroom.stores.postgresql import own_session
 from postroom.stores.postgresql.database import Database, Procedure
 from postroom.stores.postgresql.errors import CLIENT_ERRORS
 from postroom.stores.postgresql.transaction import Transaction
-
-T = TypeVar("T")
 
 PAUSE = 10.0
 """Seconds between attempts to open the connection."""
@@ -56,7 +54,7 @@ class ReadConnection:
     def _timeout(self) -> float:
         return self._database.timeouts.statement.total_seconds() + 1
 
-    async def read(self, procedure: Procedure[T]) -> T:
+    async def read[T](self, procedure: Procedure[T]) -> T:
         """Run `procedure` and return its result; it may run outside a transaction."""
         if self.ready and self._database.checked and await self._try_lock():
             try:

@@ -2,7 +2,6 @@
 
 import asyncio
 import time
-from typing import TypeVar
 
 from postroom.diagnostics import Problem
 from postroom.errors import StoreError, StoreUnavailable
@@ -13,8 +12,6 @@ from postroom.stores.postgresql.transaction import Transaction
 from postroom.stores.sql.dialect import Procedure
 from postroom.stores.sql.queries import Migration
 from postroom.stores.sql.unsupported_servers import problem_of, problems_of_version
-
-T = TypeVar("T")
 
 _INDEX_LOCK = MIGRATION_LOCK - 1
 """A separate lock, so that a long build does not block the migrations of other outboxes."""

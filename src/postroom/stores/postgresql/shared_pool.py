@@ -14,7 +14,7 @@ lanes every `relay.renewal`, not every `relay.share`.
 import asyncio
 from collections.abc import AsyncIterator, Callable, Mapping
 from contextlib import asynccontextmanager, nullcontext
-from typing import Any, TypeVar
+from typing import Any
 
 from postroom._internal.tasks import timeout_after
 from postroom.errors import StoreUnavailable
@@ -23,8 +23,6 @@ from postroom.stores.postgresql.connector import Connector
 from postroom.stores.postgresql.database import Database, Patience, Procedure
 from postroom.stores.postgresql.pool import Pool
 from postroom.stores.postgresql.watcher import Watcher
-
-T = TypeVar("T")
 
 POOL_SIZE = 16
 """The connections of a shared pool."""
@@ -136,7 +134,7 @@ class PoolShare(Database):
         self.require_open()
         return await self._shared.server(max_age)
 
-    async def _run(self, begin: str, procedure: Procedure[T], *, slow: bool) -> T:
+    async def _run[T](self, begin: str, procedure: Procedure[T], *, slow: bool) -> T:
         # Slow statements take turns, so that one connection remains for the relay.
         async with self._slow if slow else nullcontext():
             return await super()._run(begin, procedure, slow=slow)

@@ -8,7 +8,7 @@ from dataclasses import replace
 from datetime import datetime, timedelta
 from functools import partial
 from operator import methodcaller
-from typing import Any, TypeVar
+from typing import Any
 from urllib.parse import quote, urlencode
 
 from asyncpg import QueryCanceledError
@@ -58,8 +58,6 @@ from postroom.stores.sql.queries import check_prefix
 from postroom.stores.sql.sequences import OUTBOX, Lag
 from postroom.stores.sql.servers import ServerStore
 from postroom.stores.sql.statements import Values
-
-T = TypeVar("T")
 
 _NOT_PERMITTED = "42501"
 _log = logging.getLogger(__name__)
@@ -396,7 +394,7 @@ class PostgresqlStore(ServerStore):
             await self._database.stalled_sessions.end((self._reader or self._database).query_once)
         return lanes
 
-    async def _extend(self, extend: Callable[[Transaction], Awaitable[T]]) -> T:
+    async def _extend[T](self, extend: Callable[[Transaction], Awaitable[T]]) -> T:
         return await self._database.autocommit(extend)
 
     async def give(self, lanes: Sequence[Lane]) -> None:
@@ -557,7 +555,7 @@ class PostgresqlStore(ServerStore):
             lambda tx: self._pending.run(tx, self._marks, self._progress, lanes)
         )
 
-    async def _query_once(self, query: Callable[[Transaction], Awaitable[T]]) -> T:
+    async def _query_once[T](self, query: Callable[[Transaction], Awaitable[T]]) -> T:
         return await (self._reader or self._database).read(query)
 
     async def _advance_candidate(self) -> None:

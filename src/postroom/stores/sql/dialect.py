@@ -22,12 +22,10 @@ Unless it has a single writer, it also needs `lock-leases`, and `lock-lanes` for
 """
 
 from collections.abc import Awaitable, Callable, Mapping, Sequence
-from typing import Any, NamedTuple, Protocol, TypeVar
+from typing import Any, NamedTuple, Protocol
 
 from postroom.message import State
 from postroom.stores.sql.queries import Migration
-
-T = TypeVar("T")
 
 
 class Batch(NamedTuple):
@@ -92,7 +90,7 @@ class Transaction(Protocol):
         ...
 
 
-Procedure = Callable[[Transaction], Awaitable[T]]
+type Procedure[T] = Callable[[Transaction], Awaitable[T]]
 """It may await only its transaction, and may be run again after a deadlock."""
 
 
@@ -118,17 +116,17 @@ class Dialect(Protocol):
         """The database's URL or path for error messages, without a password."""
         ...
 
-    async def read(
+    async def read[T](
         self, procedure: Procedure[T], *, admin: bool = False, checked: bool = True
     ) -> T:
         """Run the procedure without taking a write lock; with `admin`, it may take long."""
         ...
 
-    async def write(self, procedure: Procedure[T], *, admin: bool = False) -> T:
+    async def write[T](self, procedure: Procedure[T], *, admin: bool = False) -> T:
         """Run the procedure and commit; with `admin`, it may take long and must be durable."""
         ...
 
-    async def alter(self, procedure: Procedure[T]) -> T:
+    async def alter[T](self, procedure: Procedure[T]) -> T:
         """Run a procedure that changes the schema and commit; only one runs at a time."""
         ...
 

@@ -3,13 +3,10 @@
 import asyncio
 from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import dataclass
-from typing import TypeVar
 
 from postroom._internal.tasks import discard_error
 
-Request = TypeVar("Request")
-Result = TypeVar("Result")
-_Write = Callable[[Sequence[Request]], Awaitable[Sequence[Result]]]
+type _Write[Request, Result] = Callable[[Sequence[Request]], Awaitable[Sequence[Result]]]
 
 _MAX_WAIT = 0.25
 """Seconds for which a group waits for the previous one, whose connection may hang."""

@@ -6,7 +6,7 @@ from collections.abc import Collection, Mapping, Sequence
 from contextlib import suppress
 from datetime import datetime, timedelta
 from functools import cached_property, partial
-from typing import TYPE_CHECKING, Any, TypeVar, cast
+from typing import TYPE_CHECKING, Any, cast
 
 from postroom._internal.clock import nearest_moment, span_micros, to_micros
 from postroom.abilities.browsing import Checksum, DeadRows, Participants, Place
@@ -76,7 +76,6 @@ from postroom.stores.token_bucket import reserve
 if TYPE_CHECKING:
     from postroom.abilities.moving import ConsumerTables
 
-T = TypeVar("T")
 
 _log = logging.getLogger(__name__)
 _END_OF_TIME = 2**63 - 1
@@ -229,7 +228,7 @@ class SqlStore(SqlWriter):
         """Run the named query in a read transaction of its own."""
         return await self._dialect.read(lambda tx: tx.rows(query, **values), admin=admin)
 
-    async def _query_once(self, query: Procedure[T]) -> T:
+    async def _query_once[T](self, query: Procedure[T]) -> T:
         """Run a single query; a subclass may do without a transaction."""
         return await self._dialect.read(query)
 
@@ -259,11 +258,11 @@ class SqlStore(SqlWriter):
 
         return await self._dialect.write(take)
 
-    async def _renew(self, renew: Procedure[T]) -> T:
+    async def _renew[T](self, renew: Procedure[T]) -> T:
         """Run a lease renewal; a subclass that keeps state about its lanes overrides this."""
         return await self._dialect.write(renew)
 
-    async def _extend(self, extend: Procedure[T]) -> T:
+    async def _extend[T](self, extend: Procedure[T]) -> T:
         """Run a renewal that changes no lane; a subclass may do without a transaction."""
         return await self._renew(extend)
 
@@ -443,7 +442,7 @@ class SqlStore(SqlWriter):
             progress = await self._prune_batch(partial(step, previous=progress))
         return progress
 
-    async def _prune_batch(self, delete: Procedure[T]) -> T:
+    async def _prune_batch[T](self, delete: Procedure[T]) -> T:
         """Commit one step of a prune; on a full disk, say what makes room for it."""
         try:
             return await self._dialect.write(delete, admin=True)

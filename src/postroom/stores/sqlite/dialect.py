@@ -4,7 +4,7 @@ import json
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from dataclasses import dataclass
 from sqlite3 import Cursor, complete_statement
-from typing import Any, TypeVar
+from typing import Any
 
 from postroom.connections.at_once import at_once
 from postroom.stores.polling.actions import StepwiseActions
@@ -13,8 +13,6 @@ from postroom.stores.sql.dialect import Batch, Procedure, Transaction
 from postroom.stores.sql.queries import Migration
 from postroom.stores.sqlite.file import File
 from postroom.stores.sqlite.session import Session
-
-T = TypeVar("T")
 
 
 @dataclass(frozen=True, slots=True)
@@ -101,7 +99,7 @@ class SqliteTransaction:
         return {"now": self.session.now(), **values, **lists}
 
 
-SqliteProcedure = Callable[[SqliteTransaction], Awaitable[T]]
+type SqliteProcedure[T] = Callable[[SqliteTransaction], Awaitable[T]]
 
 
 class SqliteDialect(StepwiseActions):
@@ -113,7 +111,7 @@ class SqliteDialect(StepwiseActions):
         self._file = file
         self.location = location
 
-    async def read(
+    async def read[T](
         self,
         procedure: Procedure[T],
         *,
@@ -128,7 +126,7 @@ class SqliteDialect(StepwiseActions):
 
         return await self._file.run(job, checked=checked)
 
-    async def write(
+    async def write[T](
         self, procedure: SqliteProcedure[T], *, admin: bool = False, checked: bool = True
     ) -> T:
         """Run the procedure under the write lock, and commit.
@@ -143,7 +141,7 @@ class SqliteDialect(StepwiseActions):
 
         return await self._file.run(job, checked=checked)
 
-    async def alter(self, procedure: Procedure[T]) -> T:
+    async def alter[T](self, procedure: Procedure[T]) -> T:
         """Run a procedure that changes the schema, under the write lock."""
         return await self.write(procedure, admin=True, checked=False)
 

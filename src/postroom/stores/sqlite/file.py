@@ -6,7 +6,6 @@ from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from datetime import timedelta
 from pathlib import Path
-from typing import TypeVar
 
 from postroom._internal.commit_poller import VERSION
 from postroom.errors import SchemaMismatch, StoreError, StoreUnavailable
@@ -16,8 +15,6 @@ from postroom.stores.sqlite.session import Session
 from postroom.stores.sqlite.thread import ConnectionThread
 from postroom.stores.sqlite.watcher import Watcher
 from postroom.stores.wakeups import Wakeups
-
-T = TypeVar("T")
 
 
 class File:
@@ -85,7 +82,7 @@ class File:
                 "create the directory and check its permissions"
             ) from error
 
-    async def run(self, job: Callable[[Session], T], *, checked: bool = True) -> T:
+    async def run[T](self, job: Callable[[Session], T], *, checked: bool = True) -> T:
         """Run `job` on the worker thread and return its result; translates SQLite errors."""
         thread = self._opened(self._worker)
 
@@ -129,7 +126,7 @@ class File:
             lambda session: int(session.connection.execute(VERSION).fetchone()[0]), checked=False
         )
 
-    def _opened(self, thread: T | None) -> T:
+    def _opened[T](self, thread: T | None) -> T:
         if thread is None:
             raise StoreError(
                 "the store is not open: `async with postroom:` opens it, or await store.open()"

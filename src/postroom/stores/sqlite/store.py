@@ -21,7 +21,6 @@ from dataclasses import replace
 from datetime import datetime, timedelta
 from functools import partial
 from pathlib import Path
-from typing import TypeVar
 from urllib.parse import quote
 
 from postroom._internal.clock import LONGEST_TIMEOUT, Clock, SystemClock, check_span, to_micros
@@ -49,8 +48,6 @@ from postroom.stores.sqlite.session import Session
 from postroom.stores.sqlite.setup import keep_wal, require_library, use_wal
 from postroom.stores.sqlite.worker_files import WorkerFiles
 from postroom.stores.sqlite_paths import CANNOT_OPEN, IN_MEMORY_PATH
-
-T = TypeVar("T")
 
 _PACKAGE = "postroom.stores.sqlite"
 _NOW = "cast(strftime('%s', 'now') as integer) * 1000000"
@@ -163,7 +160,7 @@ class SqliteStore(SqlStore):
 
     # Methods for the relay
 
-    async def _renew(self, renew: Procedure[T]) -> T:
+    async def _renew[T](self, renew: Procedure[T]) -> T:
         async def in_this_file(tx: Transaction) -> T:
             self._leased_in = self._file.number
             return await renew(tx)

@@ -5,11 +5,8 @@ import sqlite3
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
-from typing import TypeVar
 
 from postroom.process.forks import FileId, Forkable, file_id_of, notice_fork
-
-T = TypeVar("T")
 
 _ABANDONED: list[sqlite3.Connection] = []
 
@@ -33,7 +30,7 @@ class ConnectionThread(Forkable):
         self._finished = False
         self._executor = ThreadPoolExecutor(1, thread_name_prefix=name)
 
-    async def run(self, session: Callable[[sqlite3.Connection], T]) -> T:
+    async def run[T](self, session: Callable[[sqlite3.Connection], T]) -> T:
         """Run `session` with the connection and return its result; connects first if needed."""
         return await asyncio.wrap_future(self._executor.submit(self._with_connection, session))
 
@@ -76,7 +73,7 @@ class ConnectionThread(Forkable):
         with self.using():
             self.drop()
 
-    def _with_connection(self, session: Callable[[sqlite3.Connection], T]) -> T:
+    def _with_connection[T](self, session: Callable[[sqlite3.Connection], T]) -> T:
         with self.using():
             try:
                 return session(self._opened())

@@ -3,14 +3,12 @@
 import asyncio
 from collections.abc import Awaitable
 from datetime import timedelta
-from typing import TypeVar
 
-_T = TypeVar("_T")
 _ITERATIONS = 100
 """Event loop iterations that a call gets to unwind after its timer has fired."""
 
 
-async def answered_within[T](timeout: timedelta, call: Awaitable[_T]) -> _T:
+async def answered_within[T](timeout: timedelta, call: Awaitable[T]) -> T:
     """Return the result of `call`; fail if it is still waiting when a `timeout` timer fires.
 
     The event loop fires timers in order, however late it runs. A call whose own timer is due

@@ -2,7 +2,6 @@
 
 import asyncio
 from collections.abc import Awaitable, Callable, Sequence
-from typing import TypeVar
 
 from postroom.app import Postroom
 from postroom.errors import SettingsError
@@ -12,8 +11,6 @@ from postroom.outboxes import Outboxes
 from postroom.process.loops import for_databases
 from postroom.settings import DEFAULT_OUTBOX, Settings, unknown_outbox
 from postroom.stores.sqlite_paths import IN_MEMORY
-
-T = TypeVar("T")
 
 
 class OutboxChoice:
@@ -26,7 +23,7 @@ class OutboxChoice:
         self.problems: Sequence[str] = ()
         """Why tenants are missing from `names`."""
 
-    def run(self, work: Callable[[Postroom], Awaitable[T]]) -> T:
+    def run[T](self, work: Callable[[Postroom], Awaitable[T]]) -> T:
         """Open the outbox, do the work and close it again; raises PostroomError."""
         settings = isolated(load_settings(), databases())
         if any(url.startswith(IN_MEMORY) for url in settings.by_outbox.values()):
@@ -40,13 +37,15 @@ class OutboxChoice:
         with asyncio.Runner(loop_factory=for_databases() or asyncio.new_event_loop) as runner:
             return runner.run(run(settings, work))
 
-    async def _only(self, settings: Settings, work: Callable[[Postroom], Awaitable[T]]) -> T:
+    async def _only[T](self, settings: Settings, work: Callable[[Postroom], Awaitable[T]]) -> T:
         self._choose([settings.outbox_name or DEFAULT_OUTBOX])
         # Not `get_postroom()`: concurrent requests would open and close the same connections.
         async with Postroom(settings) as postroom:
             return await work(postroom)
 
-    async def _one_of_many(self, settings: Settings, work: Callable[[Postroom], Awaitable[T]]) -> T:
+    async def _one_of_many[T](
+        self, settings: Settings, work: Callable[[Postroom], Awaitable[T]]
+    ) -> T:
         async with Outboxes(settings, patient=True) as outboxes:
             self.problems = list(outboxes.problems.values())
             self._choose(list(outboxes))

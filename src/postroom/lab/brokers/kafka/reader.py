@@ -5,7 +5,7 @@ from collections.abc import Callable, Iterator, Mapping, Sequence
 from concurrent.futures import Future
 from contextlib import closing, contextmanager, suppress
 from traceback import clear_frames
-from typing import Any, NamedTuple, TypeVar
+from typing import Any, NamedTuple
 from urllib.parse import unquote, urlsplit
 
 from confluent_kafka import (
@@ -29,7 +29,6 @@ from postroom.lab.brokers.urls import host_and_port
 from postroom.lab.errors import Unavailable
 from postroom.lab.servers.kafka import answers
 
-T = TypeVar("T")
 TIMEOUT = 10.0
 _FETCH_SIZE = 1000
 PORT = 9092

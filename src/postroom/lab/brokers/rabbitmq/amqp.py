@@ -6,7 +6,6 @@ from collections import deque
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass
-from typing import TypeVar
 from urllib.parse import unquote, urlsplit
 
 from pamqp import commands, exceptions
@@ -17,7 +16,6 @@ from pamqp.header import ContentHeader, ProtocolHeader
 
 from postroom.lab.errors import Unavailable
 
-F = TypeVar("F", bound=Frame)
 _TIMEOUT = 5.0
 """The reply timeout in seconds."""
 _CHUNK = 65_536
@@ -79,7 +77,7 @@ class AmqpClient:
             )
             self._answer([commands.Channel.Open()], commands.Channel.OpenOk)
 
-    def call(self, method: Frame, answer: type[F]) -> F:
+    def call[F: Frame](self, method: Frame, answer: type[F]) -> F:
         """Send a method and return its reply. Raises Missing or Unavailable."""
         self.connect()
         with self._translated():
@@ -105,7 +103,9 @@ class AmqpClient:
                 return socket.create_connection(node, timeout=_TIMEOUT)
         return socket.create_connection(self.nodes[-1], timeout=_TIMEOUT)
 
-    def _answer(self, methods: Sequence[Frame], answer: type[F], channel: int = _CHANNEL) -> F:
+    def _answer[F: Frame](
+        self, methods: Sequence[Frame], answer: type[F], channel: int = _CHANNEL
+    ) -> F:
         self._send(methods, channel)
         return self._await(answer)
 
@@ -113,7 +113,7 @@ class AmqpClient:
         if self._socket is not None:
             self._socket.sendall(b"".join(codec.marshal(each, channel) for each in methods))
 
-    def _await(self, answer: type[F]) -> F:
+    def _await[F: Frame](self, answer: type[F]) -> F:
         deadline = time.monotonic() + _TIMEOUT
         found: deque[F] = deque()
         while not found:

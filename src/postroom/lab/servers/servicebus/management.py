@@ -3,7 +3,6 @@
 import re
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass
-from typing import TypeVar
 from urllib.parse import parse_qs, unquote, urlsplit
 from xml.etree.ElementTree import Element
 
@@ -12,7 +11,6 @@ from postroom.lab.servers.servicebus.errors import Condition, Refused, not_found
 from postroom.lab.servers.servicebus.namespace import SUBSCRIPTIONS, Entity, Namespace, Rule
 from postroom.lab.servers.servicebus.settings import Kind, Settings, check_name
 
-_T = TypeVar("_T")
 _Response = tuple[int, Element | None]
 _BELOW_TOPIC = re.compile(r"(.+?)/subscriptions(?:/(.+?)(/rules(?:/(.+))?)?)?", re.IGNORECASE)
 
@@ -110,7 +108,7 @@ def _describe_rule(rule: Rule) -> Element:
 
 
 def _page[T](
-    request: Request, items: Mapping[str, _T], describe: Callable[[_T], Element]
+    request: Request, items: Mapping[str, T], describe: Callable[[T], Element]
 ) -> _Response:
     target = urlsplit(request.target)
     query = parse_qs(target.query)
