@@ -11,8 +11,6 @@ import gc
 import os
 import signal
 import sys
-import typing
-from functools import cache
 from pathlib import Path
 
 import certifi
@@ -44,11 +42,6 @@ os.environ["AWS_EC2_METADATA_DISABLED"] = "true"
 # A shell that starts the tests in the background lets them ignore it, and so their own processes.
 if signal.getsignal(signal.SIGINT) is signal.SIG_IGN:
     signal.signal(signal.SIGINT, signal.default_int_handler)
-
-# Python 3.11 lists a protocol's members anew for each `isinstance`; later versions do it once.
-if sys.version_info < (3, 12):
-    typing._get_protocol_attrs = cache(typing._get_protocol_attrs)
-
 
 _END_OF_CERTIFICATE = "-----END CERTIFICATE-----\n"
 _SUITES = "postroom.testing.conformance."

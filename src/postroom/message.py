@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, Any, cast, get_origin
 from uuid import UUID
 from weakref import WeakKeyDictionary
 
-from postroom._internal.arguments import check_arguments, check_fields
+from postroom._internal.arguments import check_arguments, check_fields, signature_of
 from postroom._internal.fast_init import draft_of
 from postroom.errors import MessageTooLarge, SettingsError
 
@@ -322,7 +322,7 @@ _CODEC_PARAMETERS = {
 
 def _is_plain_function(function: Callable[..., object], count: int) -> bool:
     try:
-        inspect.signature(function).bind(*range(count))
+        signature_of(function).bind(*range(count))
     except TypeError:
         return False
     except ValueError:  # a built-in function may have no signature

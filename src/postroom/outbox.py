@@ -570,7 +570,7 @@ class _Encoder:
         self.note_write: Callable[[object, object, Sequence[Message]], None] = lambda *_: None
         if "sqlalchemy.orm" in sys.modules:
             # Now, because its listeners must see the commit before the first put.
-            with suppress(ImportError):  # SQLAlchemy 1, which the application uses for other work
+            with suppress(ImportError):  # an old SQLAlchemy, which only other code uses
                 from postroom.connections.late_puts import note_write  # noqa: PLC0415
 
                 self.note_write = note_write

@@ -5,15 +5,10 @@ Recordings name `send_receipt` by its import path, so it cannot move.
 
 from decimal import Decimal
 
-import django
+from django.tasks import task
 
 from postroom import RetryPolicy
 from postroom.integrations import django as postroom_django
-
-if django.VERSION < (6,):
-    from django_tasks import task
-else:
-    from django.tasks import task
 
 calls = []
 refunds = []

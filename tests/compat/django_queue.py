@@ -15,7 +15,6 @@ from decimal import Decimal
 from pathlib import Path
 from unittest.mock import patch
 
-import django
 from django.core.management import call_command
 
 from postroom.stores.sqlite import SqliteStore
@@ -41,9 +40,7 @@ async def _stored_messages(database):
 
 
 def _main(database):
-    backport = ["django_tasks"] if django.VERSION < (6,) else []
     django_app.set_up(
-        *backport,
         DATABASES={"default": {"ENGINE": "django.db.backends.sqlite3", "NAME": database}},
         POSTROOM={"broker": "memory:", "log": {"level": "warning"}},
         TASKS={"default": _BACKEND, "reports": _BACKEND},

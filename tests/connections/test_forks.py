@@ -26,7 +26,7 @@ from postroom.stores.sqlite import SqliteStore
 
 pytestmark = [
     pytest.mark.skipif(not hasattr(os, "fork"), reason="no fork on this system"),
-    # Python 3.12 warns of every fork beside threads; these are the ones that are tested.
+    # Python warns of every fork beside threads; these are the ones that are tested.
     pytest.mark.filterwarnings("ignore:.*multi-threaded:DeprecationWarning"),
 ]
 

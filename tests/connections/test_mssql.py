@@ -110,7 +110,7 @@ def test_no_transaction_and_a_doomed_one_are_refused(state, said):
 
 
 def test_the_result_set_is_found_and_later_errors_are_raised():
-    late = pymssql.OperationalError(1205, b"victim")
+    late = pymssql.OperationalError(1205, "victim")
     connection = Scripted([None, None, [(3,)], [(4,)]], [[(3,)], None, late])
 
     assert run(connection, counted("batch", {})) == 3
@@ -131,7 +131,7 @@ def test_values_are_bound_as_each_client_needs_them():
 
 
 def test_several_rows_are_undone_together():
-    connection = Scripted([], [pymssql.IntegrityError(2627, b"duplicate")], [])
+    connection = Scripted([], [pymssql.IntegrityError(2627, "duplicate")], [])
 
     with pytest.raises(pymssql.IntegrityError):
         run(connection, counted("batch", {}, {}))
@@ -168,7 +168,7 @@ def test_the_commit_guard_compares_transaction_ids(later, exposed):
 
 
 def test_sqlalchemy_wraps_errors_and_remembers_a_deadlock(tmp_path):
-    scripted = Scripted(OPEN, [None, [(2,)]], [pymssql.OperationalError(1205, b"victim")], OPEN)
+    scripted = Scripted(OPEN, [None, [(2,)]], [pymssql.OperationalError(1205, "victim")], OPEN)
 
     with engine_on(scripted).connect() as connection:
         connection.begin()
@@ -190,9 +190,9 @@ def test_sqlalchemy_wraps_errors_and_remembers_a_deadlock(tmp_path):
 @pytest.mark.parametrize(
     ("error", "number"),
     [
-        (pymssql.OperationalError(1205, b"victim"), 1205),
-        (pymssql.OperationalError((18456, b"Login failed")), 18456),
-        (_mssql.MSSQLDatabaseException((208, b"Invalid object name")), 208),
+        (pymssql.OperationalError(1205, "victim"), 1205),
+        (pymssql.OperationalError((18456, "Login failed")), 18456),
+        (_mssql.MSSQLDatabaseException((208, "Invalid object name")), 208),
         (pymssql.InterfaceError("Connection is closed."), 20047),
         (odbc_error("40001", 1205), 1205),
         (odbc_error("23000", 2627, "The value is (1205) (SQLExecute); [x]."), 2627),
@@ -206,15 +206,15 @@ def test_numbers(error, number):
 
 
 def test_errors_are_classified_and_redacted():
-    commit = pymssql.OperationalError("Cannot commit transaction: (3960, b'conflict')")
-    commit.__context__ = _mssql.MSSQLDatabaseException((3960, b"conflict"))
+    commit = pymssql.OperationalError("Cannot commit transaction: (3960, 'conflict')")
+    commit.__context__ = _mssql.MSSQLDatabaseException((3960, "conflict"))
     duplicate = odbc_error("23000", 2627, "The duplicate key value is (ann).")
 
     assert conflict(commit)
     assert wrong_server(odbc_error("42000", 3906))
-    assert disk_full(pymssql.OperationalError(9002, b"log"))
-    assert is_transient(pymssql.OperationalError((40613, b"unavailable")))
-    assert not is_transient(pymssql.OperationalError((18456, b"Login failed")))
+    assert disk_full(pymssql.OperationalError(9002, "log"))
+    assert is_transient(pymssql.OperationalError((40613, "unavailable")))
+    assert not is_transient(pymssql.OperationalError((18456, "Login failed")))
     assert outage(duplicate) is None
     assert error_text(duplicate) == "errno 2627: (not shown)"
 
@@ -228,11 +228,11 @@ def test_a_database_that_cannot_be_opened_is_not_called_a_wrong_password():
     text = "[28000] Login failed. (18456) (SQLDriverConnect); [28000] Cannot open database. (4060)"
 
     assert mssql_errors.number(pyodbc.InterfaceError("28000", text)) == 4060
-    assert "cannot be opened" in outage(pymssql.OperationalError((18456, b"Login failed")))
+    assert "cannot be opened" in outage(pymssql.OperationalError((18456, "Login failed")))
 
 
 @pytest.mark.parametrize("number", [615, 927, 952, 988, 4221, 10930, 10936, 40143, 40540])
 def test_a_busy_or_recovering_database_is_an_outage(number):
-    for error in (pymssql.OperationalError((number, b"later")), odbc_error("42000", number)):
+    for error in (pymssql.OperationalError((number, "later")), odbc_error("42000", number)):
         assert outage(error)
         assert is_transient(error)

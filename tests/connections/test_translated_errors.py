@@ -56,7 +56,7 @@ def engine(place):
     ("check", "error"),
     [
         (outages.duplicate, pymysql.IntegrityError(1062, "Duplicate entry")),
-        (outages.duplicate, pymssql.IntegrityError(2627, b"Violation of PRIMARY KEY")),
+        (outages.duplicate, pymssql.IntegrityError(2627, "Violation of PRIMARY KEY")),
         (outages.rolled_back, pymysql.OperationalError(1213, "Deadlock")),
         (outages.lost_savepoint, pymysql.OperationalError(1305, "SAVEPOINT does not exist")),
         (outages.conflict, psycopg.errors.DeadlockDetected()),

@@ -3,7 +3,6 @@
 import asyncio
 import inspect
 import sqlite3
-import sys
 from contextlib import asynccontextmanager, closing, contextmanager, suppress
 from contextvars import ContextVar
 from unittest.mock import create_autospec, patch
@@ -144,16 +143,14 @@ async def test_the_limits_of_the_settings_hold_in_handlers(billing):
     assert billing.effects() == [("ann", 2_000_000)]
 
 
-if sys.version_info >= (3, 14):
+async def test_annotations_may_use_names_that_only_type_checkers_see(simple):
+    consumer = simple.consumer()
 
-    async def test_annotations_may_use_names_that_only_type_checkers_see(simple):
-        consumer = simple.consumer()
+    def handle(event: Missing, context: Missing[int]) -> None: ...  # noqa: F821
 
-        def handle(event: Missing, context: Missing[int]) -> None: ...  # noqa: F821
-
-        consumer.on("one")(handle)
-        consumer.on_batch("many")(handle)
-        assert {"one", "many"} < set(consumer.topics)
+    consumer.on("one")(handle)
+    consumer.on_batch("many")(handle)
+    assert {"one", "many"} < set(consumer.topics)
 
 
 @pytest.mark.soak_except(

@@ -4,6 +4,7 @@ import asyncio
 from dataclasses import replace
 from datetime import timedelta
 from itertools import count
+from types import SimpleNamespace
 
 import pytest
 
@@ -58,7 +59,8 @@ async def test_a_lasting_pause_returns_a_message_once(simple, counts):
 
 async def test_a_worker_without_a_peer_returns_nothing(simple, counts, monkeypatch):
     # A worker that reads no heartbeat within a third of its lease assumes a peer.
-    monkeypatch.setattr(held, "timeout_after", lambda _seconds: asyncio.timeout(None))
+    untimed = SimpleNamespace(**vars(asyncio) | {"timeout": lambda _: asyncio.timeout(None)})
+    monkeypatch.setattr(held, "asyncio", untimed)
     simple.invoke = fail
 
     async def publish_after_first_heartbeat():

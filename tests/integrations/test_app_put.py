@@ -2,7 +2,6 @@
 
 import gc
 import random
-import sys
 from datetime import UTC, datetime, timedelta
 
 import pytest
@@ -209,7 +208,6 @@ async def test_a_put_can_follow_a_query_of_an_async_session(app, place):
 
 
 @on_sqlite
-@pytest.mark.skipif(sys.version_info < (3, 12), reason="the driver's autocommit came with 3.12")
 @pytest.mark.parametrize("same_thread", [False, True])
 async def test_a_put_on_aiosqlite_with_autocommit_is_refused(app, engine, place, same_thread):
     url = engine.url.set(drivername="sqlite+aiosqlite")

@@ -12,7 +12,6 @@ from sqlalchemy.exc import OperationalError
 from postroom import Postroom
 from postroom.app.wiring import resources_of
 from postroom.connections.logins import connect_failure
-from postroom.connections.sqlalchemy import replace_pool
 from postroom.errors import SettingsError
 from tests.support import mysql
 from tests.support.engines import engine_query
@@ -135,9 +134,8 @@ async def test_a_setting_in_the_url_adds_to_pgoptions(server, monkeypatch):
 
 @POSTGRESQL
 async def test_a_replaced_async_pool_opens_connections_concurrently(server):
-    """On SQLAlchemy 2.0.24, which `make matrix` tests, this blocked the event loop."""
     async with engine_query(server.url.replace("://", "+asyncpg://")) as scalar:
-        replace_pool(scalar.engine, close=False)
+        scalar.engine.dispose(close=False)
 
         assert await asyncio.gather(*(scalar("select 1") for _ in range(4))) == [1] * 4
 

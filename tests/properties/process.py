@@ -261,7 +261,7 @@ class _Wire:
 
     def __init__(self, inner: object, process: Process) -> None:
         self._process = process
-        # Since Python 3.12, `isinstance` with a protocol ignores `__getattr__`.
+        # `isinstance` with a protocol ignores `__getattr__`.
         for name in dir(inner):
             if not name.startswith("_"):
                 setattr(self, name, self._wrapped(name, getattr(inner, name)))

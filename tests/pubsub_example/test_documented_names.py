@@ -64,7 +64,7 @@ def test_the_example_uses_only_documented_names(pages):
 @pytest.mark.parametrize(
     "source",
     [
-        "from postroom._internal.tasks import timeout_after",
+        "from postroom._internal.tasks import task_group",
         "from postroom.brokers.mapping import too_large",
         "from postroom.message import FIELDS",
         "import postroom.broker",

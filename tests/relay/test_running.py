@@ -166,7 +166,7 @@ async def test_run_raises_what_waiting_cannot_cure(stage: Stage) -> None:
         await asyncio.wait_for(relay.run(asyncio.Event()), 10)
 
 
-@Store.register  # from Python 3.12 on, isinstance ignores __getattr__
+@Store.register  # isinstance ignores __getattr__
 class Flaky:
     """A store whose settlement fails, or waits, when the test says so."""
 

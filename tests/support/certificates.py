@@ -20,7 +20,7 @@ def certificates(server_names: str = "IP:127.0.0.1") -> Iterator[Path]:
         missing("openssl")
     folder = Path(tempfile.mkdtemp(prefix="postroom-tls-", dir="/tmp"))
     try:
-        # Python 3.13 and newer reject an authority without keyUsage.
+        # Python rejects an authority without keyUsage.
         usage = "-addext keyUsage=critical,keyCertSign"
         _openssl(folder, f"req -x509 -keyout ca.key -out ca.pem -days 2 -subj /CN=tests {usage}")
         for name, alternative in (("server", server_names), ("client", "DNS:client")):

@@ -6,11 +6,9 @@ import random
 import selectors
 import sys
 import time
-import typing
 from collections import deque
 from contextlib import ExitStack, contextmanager
 from datetime import datetime, timedelta
-from functools import cache
 from secrets import token_hex
 from types import SimpleNamespace
 from unittest.mock import patch
@@ -38,7 +36,6 @@ _PATCHED = tuple(
 )
 _TICK = 0.00001
 """Each turn of the loop takes this long, so that a busy loop cannot stop the clock."""
-_protocol_members = cache(typing._get_protocol_attrs)
 
 
 class LoopClock(ManualClock):
@@ -228,8 +225,6 @@ def virtual_time(clock, seed):
             enter(patch.multiple(parts, os=machine, socket=machine))
         if blocking := sys.modules.get("postroom.codecs.blocking"):
             enter(patch.object(blocking, "_threads", lambda _: SimpleNamespace(submit=_run_later)))
-        if sys.version_info < (3, 12):  # it lists a protocol's members for each `isinstance`
-            enter(patch.object(typing, "_get_protocol_attrs", _protocol_members))
         enter(patch("postroom._internal.clock._PHASE", 0, create=True))  # 0.7.0 has none
         seeded_os = SimpleNamespace(urandom=random.randbytes)
         enter(patch.object(sys.modules["postroom.message"], "os", seeded_os))

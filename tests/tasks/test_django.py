@@ -296,10 +296,7 @@ async def test_a_worker_that_cannot_import_its_tasks_is_not_ready(manage, tmp_pa
 WITH_LIFESPAN = """
 import asyncio
 from postroom import worker_lifespan
-try:
-    from django.tasks import task
-except ImportError:
-    from django_tasks import task
+from django.tasks import task
 
 loops = []
 

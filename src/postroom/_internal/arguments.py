@@ -1,13 +1,14 @@
 """Check arguments against their type hints at construction, rather than at first use."""
 
 import inspect
+from annotationlib import Format
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from dataclasses import fields
 from datetime import datetime, timedelta
 from enum import Enum
 from functools import cache
 from types import NoneType, UnionType
-from typing import Any, Generic, Literal, Union, get_args, get_origin, get_type_hints
+from typing import Any, Generic, Literal, get_args, get_origin, get_type_hints
 
 from postroom._internal.redact import redacted
 
@@ -55,7 +56,7 @@ def _mismatches(name: str, value: object, hint: Any) -> Iterator[tuple[str, obje
     if type(value) is hint:  # fast path for the common case
         return
     kind, of = get_origin(hint) or hint, get_args(hint)
-    if kind in (Union, UnionType):
+    if kind is UnionType:
         found = [list(_mismatches(name, value, each)) for each in of]
         if all(found):
             yield from found[0] if of[1:] == (NoneType,) else [(name, value, hint)]
@@ -69,6 +70,15 @@ def _mismatches(name: str, value: object, hint: Any) -> Iterator[tuple[str, obje
         # One-shot iterators are not checked, because that would consume them.
         for number, each in enumerate(value):
             yield from _mismatches(f"{name}[{number}]", each, of[0])
+
+
+def signature_of(
+    function: Callable[..., object], *, follow_wrapped: bool = True
+) -> inspect.Signature:
+    """Return a user's function's signature, whose annotations may use names that are undefined."""
+    return inspect.signature(
+        function, follow_wrapped=follow_wrapped, annotation_format=Format.FORWARDREF
+    )
 
 
 def check_run(result: object, name: str, fix: str) -> None:
@@ -106,7 +116,7 @@ def _is_list(kind: Any, of: tuple[Any, ...]) -> bool:
 def _describe(hint: Any) -> str:
     """Describe a type hint for an error message."""
     kind, of = get_origin(hint) or hint, get_args(hint)
-    if kind in (Union, UnionType):
+    if kind is UnionType:
         return " or ".join(map(_describe, of))
     if kind is Literal:
         return f"one of {', '.join(map(repr, of))}"

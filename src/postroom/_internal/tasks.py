@@ -1,9 +1,8 @@
 """Helpers for asyncio task groups, timeouts and cancellation."""
 
 import asyncio
-import sys
 from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine, Iterable
-from contextlib import AbstractAsyncContextManager, asynccontextmanager, suppress
+from contextlib import asynccontextmanager, suppress
 from typing import Any
 
 _CONCURRENCY = 8
@@ -30,43 +29,10 @@ async def task_group() -> AsyncIterator[asyncio.TaskGroup]:
         raise first from first.__cause__
 
 
-def timeout_after(seconds: float | None) -> AbstractAsyncContextManager[asyncio.Timeout]:
-    """Like `asyncio.timeout`; see `timeout_at`."""
-    return timeout_at(None if seconds is None else asyncio.get_running_loop().time() + seconds)
-
-
-def timeout_at(deadline: float | None) -> AbstractAsyncContextManager[asyncio.Timeout]:
-    """Like `asyncio.timeout_at`, but it raises TimeoutError also in a cancelled task's cleanup.
-
-    There, Python before 3.11.3 raises CancelledError, which skips the rest of the cleanup.
-    Debian 12 has 3.11.2.
-    """
-    if sys.version_info < (3, 11, 3):
-        task = asyncio.current_task()
-        if task is not None and task.cancelling():
-            return _timeout_in_cancelled_task(task, deadline)
-    return asyncio.Timeout(deadline)
-
-
-@asynccontextmanager
-async def _timeout_in_cancelled_task(
-    task: asyncio.Task[Any], deadline: float | None
-) -> AsyncIterator[asyncio.Timeout]:
-    earlier_cancellations = task.cancelling()
-    timeout = asyncio.Timeout(deadline)
-    try:
-        async with timeout:
-            yield timeout
-    except asyncio.CancelledError as error:
-        if timeout.expired() and task.cancelling() <= earlier_cancellations:
-            raise TimeoutError from error
-        raise
-
-
 async def wait_at_most(waiting: Awaitable[object], seconds: float | None) -> None:
     """Wait for it, and return without an error when the time is up."""
     with suppress(TimeoutError):
-        async with timeout_after(seconds):
+        async with asyncio.timeout(seconds):
             await waiting
 
 

@@ -10,7 +10,7 @@ import logging
 from collections.abc import AsyncIterator, Coroutine, Iterable, Mapping, Sequence
 from contextlib import AbstractContextManager, asynccontextmanager
 from datetime import datetime
-from functools import partial
+from functools import cached_property, partial
 from pathlib import Path
 from types import MethodType, TracebackType
 from typing import TYPE_CHECKING, Any, Self, Unpack, cast, overload
@@ -143,19 +143,15 @@ class Postroom(DeclaresTasks):
         applications.add(self)
 
     def _declare_on(self, resources: Resources) -> None:
-        self._loaded_runner: Runner | None = None
         self._resources = resources
         self._consumers: list[Consumer] = []
         self._middleware: list[Middleware] = []
 
-    @property
+    @cached_property
     def _runner(self) -> Runner:
-        # Not a `cached_property`, whose lock a fork would inherit before Python 3.12.
-        if self._loaded_runner is None:
-            with delaying_forks():
-                from postroom.app.runner import Runner
-            self._loaded_runner = self._loaded_runner or Runner(self._resources)
-        return self._loaded_runner
+        with delaying_forks():
+            from postroom.app.runner import Runner
+        return Runner(self._resources)
 
     @classmethod
     def from_engine(

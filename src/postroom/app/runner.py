@@ -7,7 +7,7 @@ from datetime import timedelta
 from functools import partial
 
 import postroom.consumer.runtime  # noqa: F401 - before a relay runs, which a later import would block
-from postroom._internal.tasks import cancel_until_done, task_group, timeout_after, unless_stopped
+from postroom._internal.tasks import cancel_until_done, task_group, unless_stopped
 from postroom.abilities.gap_log import accepted_losses
 from postroom.app.move_gate import MoveGate
 from postroom.app.resources import Resources
@@ -126,7 +126,7 @@ class Runner:
         grace = self._resources.settings.grace
         limit = _DRAIN if grace is None else min(grace, _DRAIN)
         with suppress(StoreError, TimeoutError):
-            async with timeout_after(limit.total_seconds()):
+            async with asyncio.timeout(limit.total_seconds()):
                 if await send_all():
                     return
         self._resources.warn(_NOT_DRAINED)

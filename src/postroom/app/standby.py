@@ -8,7 +8,7 @@ import asyncio
 from collections.abc import Callable
 from contextlib import suppress
 
-from postroom._internal.tasks import timeout_after, wait_at_most
+from postroom._internal.tasks import wait_at_most
 from postroom.app.resources import Resources
 from postroom.errors import StoreError, StoreUnavailable
 from postroom.message import State
@@ -56,7 +56,7 @@ class Standby:
                 failures = 0
             delay = options.probe.delay(failures) if failures else options.idle_poll
             with health.part(_PART, problem), suppress(TimeoutError):
-                async with timeout_after(delay.total_seconds()):
+                async with asyncio.timeout(delay.total_seconds()):
                     await self._wait_for_change(puts)
 
     async def _wait_for_change(self, puts: int) -> None:

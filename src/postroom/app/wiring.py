@@ -43,11 +43,11 @@ def installed(app: Postroom, resources: Resources, runner: Runner) -> Iterator[N
             for consumer in app.consumers
         ]
     app._resources = resources
-    app._loaded_runner = runner
+    app._runner = runner
     try:
         yield
     finally:
-        app._resources, app._loaded_runner, app._consumers = before
+        app._resources, app._runner, app._consumers = before
 
 
 def share_middleware(app: Postroom, middleware: list[Middleware]) -> None:

@@ -10,7 +10,6 @@ from datetime import timedelta
 from typing import Protocol
 
 from postroom._internal.clock import LONGEST_TIMEOUT, check_span
-from postroom._internal.tasks import timeout_after, timeout_at
 from postroom.broker import DeadLetter
 from postroom.errors import BrokerUnavailable
 
@@ -71,7 +70,7 @@ class Reconnecting[C: Connection]:
         connection, self.current = self.current, None
         if connection is not None:
             try:
-                async with timeout_after(self._timeout.total_seconds()):
+                async with asyncio.timeout(self._timeout.total_seconds()):
                     await connection.close()
             except TimeoutError:
                 connection.abort("the broker did not confirm the close in time")
@@ -109,7 +108,7 @@ def publish_deadline(timeout: timedelta, fraction: float = 0.98) -> float:
 async def respond_by(place: str, until: float, limit: str = "in time") -> AsyncIterator[float]:
     """Yield `until`; at that event loop time, cancel the block and raise BrokerUnavailable."""
     try:
-        async with timeout_at(until):
+        async with asyncio.timeout_at(until):
             yield until
     except TimeoutError as error:
         raise BrokerUnavailable(f"{place} did not answer {limit}") from error

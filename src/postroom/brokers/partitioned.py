@@ -14,7 +14,7 @@ from contextlib import suppress
 from dataclasses import replace
 
 from postroom._internal.clock import SystemClock
-from postroom._internal.tasks import timeout_after, wait_at_most
+from postroom._internal.tasks import wait_at_most
 from postroom.brokers.client import StorageFull
 from postroom.brokers.membership import Member, MemberStore, assignment, encode
 from postroom.brokers.partitions import fair_share
@@ -148,7 +148,7 @@ class PartitionedSubscription[D](BufferedSubscription[D]):
         if self._moves:
             await asyncio.wait(self._moves)
         with suppress(BrokerUnavailable, TimeoutError):  # the lease expires instead
-            async with timeout_after(self._lease):
+            async with asyncio.timeout(self._lease):
                 while not await self._resign():
                     pass
 
@@ -278,7 +278,7 @@ class PartitionedSubscription[D](BufferedSubscription[D]):
 
     async def _wait_while(self, condition: Callable[[], bool], seconds: float) -> None:
         with suppress(TimeoutError):
-            async with timeout_after(seconds):
+            async with asyncio.timeout(seconds):
                 while condition() and not self.closed:
                     self._changed.clear()
                     await self._changed.wait()

@@ -12,8 +12,8 @@ _THRESHOLD = 100_000
 def raised_gc_threshold() -> Iterator[None]:
     """Raise the collection threshold during the block, unless it is already higher or disabled.
 
-    By default Python collects after every 700 allocations (2,000 in newer versions), which is
-    several times per batch, and frees nothing. That costs a seventh of a relay's CPU time.
+    By default Python collects after every 2,000 allocations, which is several times per batch, and
+    frees nothing.
     """
     first, *others = before = gc.get_threshold()
     if 0 < first < _THRESHOLD:

@@ -163,13 +163,13 @@ def _tidy_command(command: Any) -> None:
 
 
 def _set_placeholders(command: Any) -> None:
-    """Show placeholders such as `--key KEY`; newer Typer shows Python types and adds brackets."""
+    """Show placeholders such as `--key KEY` where Typer shows Python types and adds brackets."""
     for parameter in command.get_params(command.context_class(command)):
         if parameter.param_type_name == "argument":
             _tidy_argument(parameter)
         elif parameter.is_flag:
             parameter.metavar = ""
-        elif parameter.metavar is None and hasattr(parameter, "type_descriptor"):
+        elif parameter.metavar is None:
             choices = getattr(parameter.type_descriptor, "choices", None) or ()
             listed = "|".join(str(getattr(choice, "value", choice)) for choice in choices)
             parameter.metavar = listed or parameter.opts[0].lstrip("-").upper()

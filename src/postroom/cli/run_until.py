@@ -9,7 +9,7 @@ import asyncio
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
 
-from postroom._internal.tasks import task_group, timeout_at, wait_at_most
+from postroom._internal.tasks import task_group, wait_at_most
 from postroom.cli.counters import EventCounter
 from postroom.cli.exit_codes import CommandFailed, Exit, InvalidUsage
 from postroom.cli.filters import parse_duration
@@ -50,7 +50,7 @@ class RunUntil:
             group.create_task(_run_then_set(runner, done))
             stopping = group.create_task(_run_then_set(lambda _: self.stop.wait(), done))
             try:
-                async with timeout_at(self._deadline):
+                async with asyncio.timeout_at(self._deadline):
                     await _wait_until(empty, done)
             except TimeoutError:
                 timed_out = True

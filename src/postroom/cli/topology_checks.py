@@ -1,9 +1,9 @@
 """Ask the databases whether a change of topology is safe, and which topics have arrived."""
 
+import asyncio
 from collections.abc import Collection, Mapping, Sequence
 from contextlib import AsyncExitStack, suppress
 
-from postroom._internal.tasks import timeout_after
 from postroom.broker import APPLY, Broker, Builder, Keeper
 from postroom.brokers.partitions import Move
 from postroom.checks.routes import unsent_rows
@@ -76,7 +76,7 @@ async def stored_topics(
             store = stores.get(name)
             if not isinstance(store, Store):
                 store = store_of(settings)
-            async with timeout_after(_STORE_SECONDS):
+            async with asyncio.timeout(_STORE_SECONDS):
                 topics |= await _unhandled_topics(store, name)
     except (PostroomError, TimeoutError) as error:
         reason = error.reason if isinstance(error, PostroomError) else "it did not answer"
@@ -91,7 +91,7 @@ async def outbox_rows(settings: Settings, store: Store | None) -> Sequence[Entry
         if (path := file_of(store)) is not None and not path.exists():
             return ()
         try:
-            async with timeout_after(_STORE_SECONDS):
+            async with asyncio.timeout(_STORE_SECONDS):
                 await store.open()
                 return await unsent_rows(store, Routes(settings.routes))
         finally:
@@ -111,7 +111,7 @@ async def warn_of_takeovers(consumers: Sequence[Consumer], application: Sequence
         usable = []
         # The other checks report a database that cannot be read.
         with suppress(PostroomError, TimeoutError):
-            async with timeout_after(_STORE_SECONDS):
+            async with asyncio.timeout(_STORE_SECONDS):
                 for store in stores:
                     if isinstance(store, Store) and (
                         (path := file_of(store)) is None or path.exists()

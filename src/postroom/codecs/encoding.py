@@ -1,6 +1,7 @@
 """Encode events as messages."""
 
 import re
+from annotationlib import Format, get_annotations
 from collections.abc import Callable, Iterable, Mapping
 from dataclasses import replace
 from datetime import datetime
@@ -249,7 +250,8 @@ def _sensitive_payload_of(event: object, cls: Any) -> bytes:
     try:
         return payload_of(event, cls)
     except InvalidMessage as error:
-        names = {*getattr(cls, "__annotations__", ())} & {*re.findall(r"\w+", str(error))}
+        declared = get_annotations(type(event), format=Format.FORWARDREF)
+        names = declared.keys() & re.findall(r"\w+", str(error))
     fields = ", ".join(sorted(names))  # outside `except`, so that the error has no context
     raise InvalidMessage(
         f"{type(event).__qualname__} would not survive a JSON round trip; check that "

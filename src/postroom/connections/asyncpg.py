@@ -10,7 +10,6 @@ from contextlib import AbstractAsyncContextManager, contextmanager, suppress
 from datetime import timedelta
 from typing import TYPE_CHECKING, Any, Protocol
 
-from postroom._internal.tasks import timeout_after
 from postroom.connections.outages import FAILED, FailedTransaction
 from postroom.connections.paramstyle import bind
 from postroom.connections.protocols import AsyncpgConnection
@@ -261,8 +260,7 @@ async def _acquired(pool: AsyncpgPool, timeout: timedelta) -> Any:
     from asyncpg import InterfaceError
 
     try:
-        # Not the pool's own timeout, which costs a task before Python 3.12.
-        async with timeout_after(timeout.total_seconds()):
+        async with asyncio.timeout(timeout.total_seconds()):
             return await pool.acquire()
     except TimeoutError as error:
         raise StoreUnavailable(
@@ -292,7 +290,7 @@ async def _rolled_back(connection: Any, transaction: Any) -> bool:
     try:
         if connection.is_closed():
             return False
-        async with timeout_after(_CLOSE_TIMEOUT):
+        async with asyncio.timeout(_CLOSE_TIMEOUT):
             await transaction.rollback()
     except OSError, InterfaceError, InternalClientError, PostgresError:
         # The pool detaches a lost connection from its proxy, which then rejects every call.

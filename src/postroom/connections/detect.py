@@ -1,5 +1,6 @@
 """Identify the library of a connection or a transaction, without importing it."""
 
+import re
 from functools import cache
 from typing import Any, cast
 
@@ -32,6 +33,15 @@ CLIENT_PACKAGES = {
 }
 """The packages that only talk to a database."""
 _TRUSTED_PACKAGES = {"postroom", "django", *CLIENT_PACKAGES}
+
+
+def require_release(library: str, found: str, oldest: tuple[int, int], extra: str) -> None:
+    """Raise ImportError for an old release, which an application has if it installed no extra."""
+    if tuple(map(int, re.findall(r"\d+", found)[:2])) < oldest:
+        raise ImportError(
+            f"Postroom needs {library} {oldest[0]}.{oldest[1]} or newer, and {found} is installed: "
+            f"install the extra `{extra}` of postroom"
+        )
 
 
 def unwrapped[T](connection: T) -> T:

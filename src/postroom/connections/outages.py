@@ -346,7 +346,7 @@ def _sqlalchemy(error: Any) -> str | None:
     if isinstance(original, BaseException):
         if (state := sqlstate(original)) is not None:
             return outage_reason(state)
-        # SQLAlchemy 2.1 wraps asyncpg's errors twice, and only the outer one has the attribute.
+        # SQLAlchemy wraps asyncpg's errors twice, and only the outer one has the attribute.
         is_invalidated = getattr(error, "connection_invalidated", False)
         return _reason(original) or (_LOST if is_invalidated else None)
     if getattr(error, "code", None) == _RECONNECT:

@@ -125,7 +125,7 @@ def _values(error: BaseException) -> Iterator[str]:
         error = original
     if sqlstate(error) is None:
         return
-    # SQLAlchemy 2.0 copies the text of asyncpg's error, but the fields stay on the cause.
+    # SQLAlchemy wraps asyncpg's error, and some fields stay on the cause.
     for source in (error, error.__cause__):
         fields: Any = getattr(source, "diag", source)
         for name in ("message_detail", "detail", "context"):

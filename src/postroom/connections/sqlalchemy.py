@@ -2,7 +2,6 @@
 
 import asyncio
 import sqlite3
-import sys
 from collections.abc import AsyncIterator, Callable, Iterator
 from contextlib import asynccontextmanager, contextmanager
 from functools import partial
@@ -38,7 +37,7 @@ _SAVEPOINT = (
     "the message would be inside a savepoint of an SQLite engine that does not emit BEGIN: "
     "releasing the savepoint commits at once, and a later rollback cannot undo it. Call "
     "postroom.connections.sqlalchemy.begin_immediately(engine) once, after creating the engine"
-    " (or, on Python 3.12, create it with connect_args={'autocommit': False})"
+    " (or create it with connect_args={'autocommit': False})"
 )
 _AUTOCOMMIT = (
     "the connection is in AUTOCOMMIT mode, so the message would be committed alone; use a "
@@ -307,21 +306,9 @@ def release_when_idle(engine: Engine) -> None:
     handler_pools.kinds[engine] = PoolKind(count_idle, _dispose)
 
 
-def replace_pool(engine: Engine, *, close: bool = True) -> None:
-    """Dispose of the engine's pool; to close async connections, call it in `greenlet_spawn`."""
-    engine.dispose(close=close)
-    if engine.dialect.is_async:
-        # In SQLAlchemy 2.0.24, the new pool's first connections deadlock on a thread's lock.
-        # Adding a listener replaces it with an async one.
-        def listener(*_: object) -> None: ...
-
-        event.listen(engine.pool, "connect", listener)
-        event.remove(engine.pool, "connect", listener)
-
-
 async def _dispose(engine: Engine) -> None:
     if engine.dialect.is_async:
-        await greenlet_spawn(replace_pool, engine)
+        await greenlet_spawn(engine.dispose)
     else:
         await asyncio.to_thread(engine.dispose)
 
@@ -538,12 +525,10 @@ def _in_transaction(connection: Connection) -> bool:
 
 
 def _autocommit(connection: Connection) -> bool | None:
-    """Return the driver's `autocommit` (Python 3.12), or None in its legacy mode."""
-    if sys.version_info < (3, 12):
-        return None
+    """Return the driver's `autocommit`, or None in its legacy mode."""
     driver: Any = connection.connection.driver_connection
     if isinstance(driver, sqlite3.Connection):
-        mode = getattr(driver, "autocommit", None)
+        mode = driver.autocommit
     else:
         adapted: Any = connection.connection.dbapi_connection
         try:
@@ -564,7 +549,7 @@ def _peek_autocommit(driver: Any) -> object:
 
 async def _read_autocommit(driver: Any) -> object:
     try:
-        return await driver._execute(lambda: getattr(driver._conn, "autocommit", None))  # noqa: SLF001
+        return await driver._execute(lambda: driver._conn.autocommit)  # noqa: SLF001
     except AttributeError as error:
         raise PutRefused(
             f"this version of aiosqlite does not expose its autocommit mode ({error}): install an "

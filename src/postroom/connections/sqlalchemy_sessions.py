@@ -12,12 +12,16 @@ from operator import itemgetter
 from typing import Any
 from weakref import WeakKeyDictionary, WeakSet
 
+import sqlalchemy
 from sqlalchemy import Connection, Engine, event, table, update
 from sqlalchemy.exc import UnboundExecutionError
 from sqlalchemy.orm import Session, SessionTransaction
 from sqlalchemy.util import greenlet_spawn
 
+from postroom.connections.detect import require_release
 from postroom.errors import PutRefused
+
+require_release("SQLAlchemy", sqlalchemy.__version__, (2, 1), "sqlalchemy")
 
 INTERNAL = "postroom_statement"
 """The execution option that marks Postroom's own statements."""
@@ -268,7 +272,7 @@ def check_outer_commit(
 
 def check_bound_commits(session: Session, has_unwritten: Callable[[], bool]) -> None:
     """The same for the connections that it is bound to, even if it has not used them yet."""
-    for bind in (session.bind, *_binds(session).values()):
+    for bind in (session.bind, *session.binds.values()):
         if isinstance(bind, Connection) and bind.in_transaction():
             _add_outer_check(bind, has_unwritten)
 
@@ -366,16 +370,11 @@ async def collect_events(target: Any, *, awaited: bool) -> None:
 
 def joins_connection(session: Session) -> bool:
     """Return whether it is bound to a connection, whose owner may commit without the session."""
-    return any(isinstance(bind, Connection) for bind in (session.bind, *_binds(session).values()))
+    return any(isinstance(bind, Connection) for bind in (session.bind, *session.binds.values()))
 
 
 def _may_span(session: Session) -> bool:
-    return bool(_binds(session)) or _overrides_get_bind(session) or len(connections_of(session)) > 1
-
-
-def _binds(session: Session) -> Mapping[object, object]:
-    # The attribute is private before SQLAlchemy 2.1.
-    return getattr(session, "binds", None) or getattr(session, "_Session__binds", {})
+    return bool(session.binds) or _overrides_get_bind(session) or len(connections_of(session)) > 1
 
 
 def _overrides_get_bind(session: Session) -> bool:

@@ -23,8 +23,8 @@ BATCH = "postroom_batch"
 BEGIN = 'connection.execute("BEGIN IMMEDIATE")'
 NOT_BEGUN = (
     "the sqlite3 connection is not in a transaction, so the message would be committed alone; "
-    'begin one with connection.execute("BEGIN IMMEDIATE") before the first write, or (Python '
-    "3.12) connect with autocommit=False"
+    'begin one with connection.execute("BEGIN IMMEDIATE") before the first write, or connect '
+    "with autocommit=False"
 )
 DEFAULT_TIMEOUT = 5.0
 """The default lock timeout of `sqlite3.connect`, in seconds."""
@@ -161,7 +161,7 @@ class SqliteTransactions(Forkable):
         self._locked_since: float | None = None
         """When the current series of failed lock waits began; None after a successful one."""
         self._writers = WriterQueue()
-        # This also runs at exit: Python 3.13 warns about every unclosed connection.
+        # This also runs at exit: Python warns about every unclosed connection.
         weakref.finalize(self, _close_all, self._idle)
 
     @contextmanager

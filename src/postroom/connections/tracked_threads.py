@@ -39,8 +39,7 @@ def anyio_threads(check: AwaitCheck) -> set[int]:
         if thread.name != _ANYIO_THREAD or thread.ident is None:
             continue
         innermost = sys._current_frames().get(thread.ident)  # noqa: SLF001 - documented
-        # In older versions, an idle worker keeps the context of its last function.
-        if innermost is None or thread in tuple(getattr(thread, "idle_workers", ())):
+        if innermost is None:
             continue
         for frame, _ in traceback.walk_stack(innermost):
             if frame.f_globals.get("__name__") == type(thread).__module__:

@@ -1,23 +1,15 @@
 """Check the functions that are given as handlers, and adapt them to one way of calling."""
 
 import inspect
-import sys
 from collections.abc import Callable, Sequence
 from functools import update_wrapper, wraps
 from typing import Any
 
-from postroom._internal.arguments import check_run
+from postroom._internal.arguments import check_run, signature_of
 from postroom.consumer.contexts import batch_context
 from postroom.consumer.registration import Handler
 from postroom.errors import SettingsError
 from postroom.retry import RetryAfter
-
-UNEVALUATED: dict[str, Any] = {}
-if sys.version_info >= (3, 14):
-    from annotationlib import Format
-
-    # Annotations may use names that are imported only under TYPE_CHECKING.
-    UNEVALUATED = {"annotation_format": Format.FORWARDREF}
 
 
 def with_context(handler: Callable[..., Any]) -> Handler:
@@ -55,7 +47,7 @@ def accepts(function: Callable[..., Any], count: int) -> bool:
 
 def _signature(function: Callable[..., Any]) -> inspect.Signature:
     # A decorator may supply extra arguments, so the wrapped function is not inspected.
-    return inspect.signature(function, follow_wrapped=False, **UNEVALUATED)
+    return signature_of(function, follow_wrapped=False)
 
 
 def _forwards_event_only(handler: Callable[..., Any]) -> bool:

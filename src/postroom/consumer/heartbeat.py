@@ -22,7 +22,6 @@ from zlib import crc32
 
 from postroom._internal.clock import aligned
 from postroom._internal.redact import without_credentials
-from postroom._internal.tasks import timeout_after
 from postroom._printable import printable
 from postroom.abilities.skip_advice import ENOUGH, Advice, skip_advice
 from postroom.abilities.type_history import type_histories
@@ -155,7 +154,7 @@ class Heartbeat:
         peers: Sequence[Worker] = ()
         if self._running.are_recorded and not self._has_failed:
             with suppress(Exception):  # the heartbeat reports it
-                async with timeout_after(_SHORT_TIMEOUT):
+                async with asyncio.timeout(_SHORT_TIMEOUT):
                     peers = await self._store.workers()
         peers = [peer for peer in peers if peer.consumer == own.consumer]
         # A recorded copy has the store's times, like those of its peers.
@@ -183,7 +182,7 @@ class Heartbeat:
             interval = _RUNNING_TICKS * running.tick
         self._due_at = time.monotonic() + interval
         try:
-            async with timeout_after(timeout):
+            async with asyncio.timeout(timeout):
                 running.are_recorded = running.are_recorded or (
                     await self._store.may_record_workers()
                 )

@@ -8,7 +8,6 @@ from contextlib import asynccontextmanager, suppress
 from http import HTTPStatus
 from typing import NamedTuple
 
-from postroom._internal.tasks import timeout_after
 from postroom.errors import SettingsError
 
 
@@ -49,10 +48,10 @@ async def served(address: str, routes: Routes) -> AsyncIterator[str]:
         assert task is not None  # noqa: S101 - asyncio calls this in a task of its own
         responding.add(task)
         try:
-            async with timeout_after(_TIMEOUT):
+            async with asyncio.timeout(_TIMEOUT):
                 request = await reader.readuntil(b"\r\n\r\n")
             writer.write(await _respond(request, routes))
-            async with timeout_after(_TIMEOUT):
+            async with asyncio.timeout(_TIMEOUT):
                 await writer.drain()
         except OSError, EOFError, TimeoutError, asyncio.LimitOverrunError:
             return

@@ -8,7 +8,6 @@ from concurrent.futures import Future
 from contextlib import suppress
 
 from postroom._internal.redact import redacted
-from postroom._internal.tasks import timeout_after
 from postroom._printable import printable
 from postroom.errors import PostroomError, SettingsError
 from postroom.process.daemon_threads import DaemonThreads
@@ -31,7 +30,7 @@ class Discoverer:
         callback = self._resolve()
         found: object
         try:
-            async with timeout_after(_TIMEOUT):
+            async with asyncio.timeout(_TIMEOUT):
                 found = await self._in_thread(callback)
                 if inspect.isawaitable(found):
                     found = await found

@@ -7,7 +7,7 @@ from dataclasses import replace
 from typing import Self
 
 from postroom import events
-from postroom._internal.tasks import timeout_after, wait_at_most
+from postroom._internal.tasks import wait_at_most
 from postroom.app import Postroom, applications
 from postroom.app.wiring import resources_of, runner_of
 from postroom.broker import Broker
@@ -133,7 +133,7 @@ class Member(Postroom):
         if self._replaced or not self._is_open:
             return
         with suppress(StoreError, TimeoutError):  # its database may be gone already
-            async with timeout_after(_UNSENT_CHECK_TIMEOUT):
+            async with asyncio.timeout(_UNSENT_CHECK_TIMEOUT):
                 if await self.store.find(Query(states=_UNFINISHED), limit=1):
                     self.is_abandoned = True
                     resources_of(self).warn(ABANDONED)
@@ -146,7 +146,7 @@ class Member(Postroom):
             return False
         store = store_of(self.settings)
         try:
-            async with timeout_after(_UNSENT_CHECK_TIMEOUT):
+            async with asyncio.timeout(_UNSENT_CHECK_TIMEOUT):
                 await store.open()
                 return bool(await store.find(Query(states=_UNFINISHED), limit=1))
         except TimeoutError:

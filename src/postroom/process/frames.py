@@ -49,20 +49,9 @@ def clear_locals(error: BaseException) -> None:
     for current in linked_errors(error):
         for traced, _line in walk_tb(current.__traceback__):
             frame: FrameType | None = traced
-            while frame is not None and frame not in frames and _is_finished(frame):
+            while frame is not None and frame not in frames:
                 frames.add(frame)
                 frame = frame.f_back
     for frame in frames:
-        with suppress(RuntimeError):
+        with suppress(RuntimeError):  # it is running or suspended
             frame.clear()
-            # Before Python 3.13 a frame keeps a copy of its variables once they have been read, as
-            # by an error tracker. This updates the copy.
-            _ = frame.f_locals
-
-
-def _is_finished(frame: FrameType) -> bool:
-    """Before Python 3.13, `frame.clear` would close a coroutine or generator that is suspended.
-
-    The collector tracks a frame object only once its function has returned.
-    """
-    return gc.is_tracked(frame)

@@ -277,7 +277,7 @@ def _exit_after(
 
 def _exit(code: int, last_line: str = "") -> None:
     # In another thread, because a stream may be locked or full; `threading` has locks too.
-    with suppress(RuntimeError):  # Python 3.12 starts no thread during its shutdown
+    with suppress(RuntimeError):  # Python starts no thread during its shutdown
         _thread.start_new_thread(_flush, (last_line,))
         time.sleep(_FLUSH_TIMEOUT)
     if code == EXIT_CODE and (restart := _state.restart) is not None:

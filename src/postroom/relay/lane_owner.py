@@ -9,7 +9,7 @@ from contextlib import suppress
 
 from postroom import events
 from postroom._internal.clock import Clock, SystemClock
-from postroom._internal.tasks import cancel_until_done, task_group, timeout_after
+from postroom._internal.tasks import cancel_until_done, task_group
 from postroom._observers import Observers
 from postroom._printable import printable
 from postroom.chain import outside_chain_block
@@ -232,7 +232,7 @@ class LaneOwner:
         Returns True if a database call failed after a long wait.
         """
         with suppress(StoreError, TimeoutError):  # the next owner of the lanes sweeps too
-            async with timeout_after(_FINAL_SWEEP):
+            async with asyncio.timeout(_FINAL_SWEEP):
                 for worker in self._workers:
                     await worker.prepare_stop()
         began = self._clock.elapsed()

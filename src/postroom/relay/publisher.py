@@ -3,6 +3,7 @@
 The destination is a `Carrier`, usually a broker.
 """
 
+import asyncio
 import time
 from collections import deque
 from collections.abc import Callable, Iterable, Mapping, Sequence
@@ -13,7 +14,6 @@ from typing import Protocol, runtime_checkable
 
 from postroom._cloudevents import event_of
 from postroom._internal.clock import Clock
-from postroom._internal.tasks import timeout_after
 from postroom._observers import Observers
 from postroom.broker import (
     BrokerFeatures,
@@ -260,7 +260,7 @@ class BatchPublisher:
     async def ping(self) -> BrokerError | None:
         """Probe the broker; return None if a publish can succeed now, otherwise the error."""
         try:
-            async with timeout_after(self._options.publish_timeout.total_seconds()):
+            async with asyncio.timeout(self._options.publish_timeout.total_seconds()):
                 await self._carrier.ping()
         except BrokerError as error:
             return error
@@ -301,7 +301,7 @@ class BatchPublisher:
         """Call the carrier; a breach of the driver contract gives OutcomeUnknown, never a loss."""
         error: BrokerError
         try:
-            async with timeout_after(guard):
+            async with asyncio.timeout(guard):
                 answers = await self._carrier.carry(
                     entries, lanes, timeout=timedelta(seconds=timeout)
                 )

@@ -11,7 +11,7 @@ from typing import assert_never
 
 from postroom import events
 from postroom._internal.clock import Clock, aligned
-from postroom._internal.tasks import timeout_at, to_its_end
+from postroom._internal.tasks import to_its_end
 from postroom._observers import Observers
 from postroom.lane import Lane
 from postroom.message import SENSITIVE, Entry
@@ -149,7 +149,7 @@ class RouteWorker(ABC):
         async with self._waiting:
             try:
                 with suppress(TimeoutError):
-                    async with timeout_at(self._deadline(longest)) as self._timer:
+                    async with asyncio.timeout_at(self._deadline(longest)) as self._timer:
                         await self.wakeup.wait()
             finally:
                 self._timer = None

@@ -134,8 +134,8 @@ def _connect_pymssql(connect: _Connect, url: str, /, **given: Any) -> Any:
     except Exception as error:
         # In pymssql's own error, which SQLAlchemy and the application expect.
         match error.args, handshake_fix(parsed, error):
-            case ((number, bytes(text)),), str(fix):
-                error.args = ((number, text + fix.encode()),)
+            case ((number, str(text)),), str(fix):
+                error.args = ((number, text + fix),)
         raise
 
 

@@ -24,7 +24,7 @@ from sqlalchemy.util import greenlet_spawn
 
 from postroom.connections.call_scope import CallSessions
 from postroom.connections.late_puts import watch_commits
-from postroom.connections.sqlalchemy import begin_immediately, replace_pool
+from postroom.connections.sqlalchemy import begin_immediately
 from postroom.errors import SettingsError
 from postroom.process.forks import after_fork, notice_fork
 from postroom.sessions.handler_scope import (
@@ -134,7 +134,7 @@ class Database:
         """Close the idle connections of our own engine, and async ones, whose loop may end now."""
         notice_fork()
         if self._async_engine is not None:
-            await greenlet_spawn(replace_pool, self.engine)
+            await greenlet_spawn(self.engine.dispose)
         elif self.engine in _created:
             self.engine.dispose()
 
@@ -290,7 +290,7 @@ def _drop_inherited_connections() -> None:
         _inherited_pools.append(engine.pool)
         if engine.dialect.driver == "mysqldb":
             _never_free(engine.pool)
-        replace_pool(engine, close=False)
+        engine.dispose(close=False)
 
 
 def _never_free(pool: object) -> None:

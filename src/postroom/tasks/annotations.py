@@ -5,10 +5,10 @@ import inspect
 import re
 from collections.abc import Callable, Mapping
 from types import NoneType, SimpleNamespace, UnionType
-from typing import Any, Union, get_args, get_origin, get_type_hints
+from typing import Any, get_args, get_origin, get_type_hints
 
+from postroom._internal.arguments import signature_of
 from postroom.consumer import AsyncCallContext, AsyncContext, CallContext, Context
-from postroom.consumer.handler_functions import UNEVALUATED
 
 CONTEXTS = (Context, CallContext, AsyncContext, AsyncCallContext)
 _UNRESOLVED = (NameError, AttributeError, TypeError, SyntaxError)
@@ -28,8 +28,7 @@ def resolve(function: Callable[..., Any], annotation: object) -> Any:
 
 def members_of(annotation: Any) -> list[Any]:
     """Return the types of a union, or the annotation alone."""
-    is_union = get_origin(annotation) in (Union, UnionType)
-    return list(get_args(annotation)) if is_union else [annotation]
+    return list(get_args(annotation)) if isinstance(annotation, UnionType) else [annotation]
 
 
 def classes_of(annotation: Any) -> list[type]:
@@ -40,7 +39,7 @@ def classes_of(annotation: Any) -> list[type]:
 
 def context_parameter(function: Callable[..., Any]) -> inspect.Parameter | None:
     """Return the first parameter if it takes the handler's context."""
-    first = next(iter(inspect.signature(function, **UNEVALUATED).parameters.values()), None)
+    first = next(iter(signature_of(function).parameters.values()), None)
     if first is None or first.name != "context" or holds_data(function, first):
         return None
     return first

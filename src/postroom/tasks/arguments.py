@@ -18,12 +18,12 @@ from typing import (
     get_origin,
 )
 
+from postroom._internal.arguments import signature_of
 from postroom._internal.combinations import warn_once
 from postroom.codecs import decode
 from postroom.codecs.errors import JSON_ERRORS
 from postroom.codecs.serializers import models_in, reader, to_json, unsupported_class
 from postroom.codecs.task_values import Converter, constraint_check, restore_untyped, store_untyped
-from postroom.consumer.handler_functions import UNEVALUATED
 from postroom.consumer.task_rules import UNSET, TaskRules
 from postroom.errors import InvalidMessage, SettingsError, Undecodable, UnknownType
 from postroom.message import Message, is_sensitive, message
@@ -82,7 +82,7 @@ class Arguments:
         self._function = function
         self._rules = rules
         self.takes_context = context_parameter(function) is not None
-        signature = inspect.signature(function, **UNEVALUATED)
+        signature = signature_of(function)
         parameters = list(signature.parameters.values())[int(self.takes_context) :]
         self.signature = signature.replace(parameters=parameters)
         self._check_names()

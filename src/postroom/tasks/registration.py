@@ -7,9 +7,10 @@ from datetime import datetime
 from pathlib import PurePath
 from typing import Any
 
+from postroom._internal.arguments import signature_of
 from postroom.abilities.tasks import TICK, RunsTasks
 from postroom.consumer import Consumer
-from postroom.consumer.handler_functions import UNEVALUATED, is_async
+from postroom.consumer.handler_functions import is_async
 from postroom.consumer.task_rules import ERROR, HOOK_SUFFIX, POSITIONAL, TaskRules
 from postroom.errors import SettingsError
 from postroom.message import Message
@@ -153,7 +154,7 @@ class TaskRegistration:
         leading = ["error"] if context_parameter(hook) is None else ["context", "error"]
         named = [each for each in parameters if each.kind not in _VARIADIC]
         args, kwargs = self.arguments.for_call({parameter.name: None for parameter in named})
-        signature = inspect.signature(hook, **UNEVALUATED)
+        signature = signature_of(hook)
         variadic = {parameter.kind for parameter in parameters if parameter.kind in _VARIADIC}
         try:
             signature.bind(*leading, *args, **kwargs)

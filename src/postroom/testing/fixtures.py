@@ -31,7 +31,7 @@ def app_fixture(
     if "PYTEST_VERSION" not in os.environ:
         raise SettingsError(
             "app_fixture() stops the application from sending: call it only in conftest.py, under "
-            "pytest 8.2 or newer"
+            "pytest"
         )
     Harness(app, engine=engine)._isolate(_isolated)
 

@@ -17,7 +17,6 @@ from starlette.routing import Router
 from postroom._internal.arguments import check_arguments
 from postroom._internal.asgi_paths import path_below_mount, slash_redirect
 from postroom._internal.redact import error_outline
-from postroom._internal.tasks import timeout_after
 from postroom.app import Postroom
 from postroom.consumer import Consumer
 from postroom.errors import SettingsError
@@ -182,7 +181,7 @@ class Console:
             redact_error=self._redact_error,
         )
         try:
-            async with timeout_after(_TIMEOUT):
+            async with asyncio.timeout(_TIMEOUT):
                 response = await self._checked_page(request, context)
         except ClientDisconnect:
             return Response(status_code=400)

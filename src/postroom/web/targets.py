@@ -1,11 +1,11 @@
 """Choose the outbox that a request is about, and keep its caches between requests."""
 
+import asyncio
 from collections.abc import Iterable, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field
 
 from postroom._internal.store_clock import REFRESH_SECONDS, StoreClock
-from postroom._internal.tasks import timeout_after
 from postroom.app import Postroom
 from postroom.consumer import Consumer
 from postroom.errors import ConsumerNotFound
@@ -90,7 +90,7 @@ class TargetCache:
         """Return the database's clock, as last read from this outbox or any other."""
         if self._clock.age >= REFRESH_SECONDS:
             with suppress(Exception):  # the page reports it
-                async with timeout_after(_CLOCK_TIMEOUT):
+                async with asyncio.timeout(_CLOCK_TIMEOUT):
                     target = await self.get(name or min(self.names or (), default=None))
                     await self._clock.synchronize(target.postroom.store.now)
         return self._clock
@@ -103,7 +103,7 @@ class TargetCache:
         """Group a single outbox's dead letters now, so that the first visitor need not wait."""
         if self._only:
             with suppress(Exception):  # the page reports it
-                async with timeout_after(_WARM_UP_TIMEOUT):
+                async with asyncio.timeout(_WARM_UP_TIMEOUT):
                     await self._only.lists.dead()
 
     async def close(self) -> None:

@@ -10,7 +10,7 @@ from postroom.webhooks.errors import WebhookFailed
 Resolver = Callable[[str], Sequence[str]]
 _UNICAST, _NAT64 = ip_network("2000::/3"), ip_network("64:ff9b::/96")
 _INTERNAL = [
-    *map(ip_network, ("192.0.0.0/24", "2001::/23", "2002::/16")),  # global to older Pythons
+    *map(ip_network, ("192.0.0.0/24", "2001::/23")),  # `is_global` admits parts of these
     ip_network("168.63.129.16/32"),  # Azure's host agent
 ]
 

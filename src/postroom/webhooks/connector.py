@@ -12,7 +12,6 @@ from itertools import chain, zip_longest
 import httpx
 
 from postroom._internal.endpoint import is_http
-from postroom._internal.tasks import timeout_after
 from postroom.errors import SettingsError
 from postroom.webhooks.connection import Connection
 from postroom.webhooks.errors import WebhookFailed
@@ -64,7 +63,7 @@ class Connector:
     async def _attempt(self, url: httpx.URL, address: str) -> Connection:
         problem = "cannot connect" if self._proxy is None else "cannot connect through the proxy"
         try:
-            async with timeout_after(CONNECT_SECONDS):
+            async with asyncio.timeout(CONNECT_SECONDS):
                 return await self._open(url, address)
         except TimeoutError as error:
             raise httpx.ConnectTimeout(f"{problem} within {CONNECT_SECONDS:g} s") from error

@@ -8,7 +8,6 @@ from typing import NamedTuple, cast
 
 import httpx
 
-from postroom._internal.tasks import timeout_after
 from postroom.webhooks.connection import Connection
 from postroom.webhooks.connector import CONNECT_SECONDS, Connector, login_header
 from postroom.webhooks.errors import WebhookFailed
@@ -141,7 +140,7 @@ async def _read(
     """Read until the body ends or a limit is reached; `per_chunk` restarts the timeout."""
     start = bytearray()
     with suppress(httpx.TransportError, TimeoutError):
-        async with timeout_after(seconds) as timeout:
+        async with asyncio.timeout(seconds) as timeout:
             async for chunk in chunks:
                 start += chunk
                 if len(start) > max_bytes:

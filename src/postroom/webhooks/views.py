@@ -1,12 +1,11 @@
 """Read a request's raw body up to a limit, in ASGI, Django and Flask."""
 
+import asyncio
 import logging
 from collections.abc import Awaitable, Callable, Mapping
 from http import HTTPStatus
 from io import BytesIO
 from typing import Any, NamedTuple
-
-from postroom._internal.tasks import timeout_after
 
 _log = logging.getLogger(__name__)
 _HEADERS = {"content-type": "text/plain; charset=utf-8", "allow": "POST"}
@@ -77,7 +76,7 @@ def _body_missing(fix: str) -> Reply:
 async def _read_asgi(receive: Any, limit: int) -> bytes | None:
     """Return None if the body does not start, or the request ends before it does."""
     try:
-        async with timeout_after(_BODY_START_SECONDS):
+        async with asyncio.timeout(_BODY_START_SECONDS):
             event = await receive()
     except TimeoutError:
         return None

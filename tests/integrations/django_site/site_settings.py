@@ -6,8 +6,6 @@ import os
 import sys
 from pathlib import Path
 
-import django
-
 gc.set_threshold(20_000)  # as in tests/conftest.py
 
 given = json.loads(os.environ["SITE_SETTINGS"])
@@ -45,6 +43,4 @@ if given.pop("admin", False):
             "OPTIONS": {"context_processors": processors},
         }
     ]
-if "TASKS" in given and django.VERSION < (6,):
-    INSTALLED_APPS += ["django_tasks"]
 globals().update(given)

@@ -123,7 +123,7 @@ class Refusing:
 
     async def rows(self, sql, _values):
         if "insert into" in sql:
-            raise pymssql.IntegrityError(2627, b"Violation of PRIMARY KEY constraint")
+            raise pymssql.IntegrityError(2627, "Violation of PRIMARY KEY constraint")
         return [(1,)]
 
 
@@ -153,7 +153,7 @@ async def test_a_lost_race_is_a_duplicate_except_for_a_put():
 )
 def test_errors_are_told_by_number(number, cause, unavailable, words):
     server = MssqlServer(URL, SQL, timeouts=Timeouts(), password=None)
-    text = b"The text.DB-Lib error message 20018, severity 16:\nGeneral SQL Server error\n"
+    text = "The text.DB-Lib error message 20018, severity 16:\nGeneral SQL Server error\n"
     error = _mssql.MSSQLDatabaseException((number, text))
 
     translated = server.translate(error)

@@ -5,7 +5,6 @@ that was rolled back.
 """
 
 import sqlite3
-import sys
 from collections.abc import AsyncIterator, Iterator
 from dataclasses import dataclass
 from pathlib import Path
@@ -280,7 +279,6 @@ async def test_bare_aiosqlite_with_begin_is_undone(store: SqliteStore, path: Pat
     assert rows(path) == 0
 
 
-@pytest.mark.skipif(sys.version_info < (3, 12), reason="the driver's autocommit came with 3.12")
 def test_cured_by_the_drivers_own_transactions(store: SqliteStore, path: Path) -> None:
     engine = sa.create_engine(f"sqlite:///{path}", connect_args={"autocommit": False})
     with Session(engine) as session:
@@ -294,7 +292,6 @@ def test_cured_by_the_drivers_own_transactions(store: SqliteStore, path: Path) -
     assert rows(path) == 0
 
 
-@pytest.mark.skipif(sys.version_info < (3, 12), reason="the driver's autocommit came with 3.12")
 async def test_cured_by_the_drivers_own_transactions_with_aiosqlite(
     store: SqliteStore, path: Path
 ) -> None:

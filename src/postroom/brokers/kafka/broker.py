@@ -33,7 +33,6 @@ from confluent_kafka import KafkaError, KafkaException
 
 from postroom._internal.clock import check_span, span, to_micros
 from postroom._internal.store_clock import store_now
-from postroom._internal.tasks import timeout_after
 from postroom.abilities.external import Published
 from postroom.abilities.gap_log import UncheckedGaps
 from postroom.broker import (
@@ -264,7 +263,7 @@ class KafkaBroker:
         if self._declare:
             # The publish below reports any failure for each message.
             with suppress(BrokerUnavailable, SettingsError, ValueError, TimeoutError):
-                async with timeout_after(deadline.sending - time.monotonic()):
+                async with asyncio.timeout(deadline.sending - time.monotonic()):
                     await self._declare_topics({message.topic for message in messages})
         return await publisher.publish(messages, deadline)
 

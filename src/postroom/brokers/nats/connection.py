@@ -18,7 +18,6 @@ from nats.aio.client import RawCredentials
 from postroom._internal.clock import check_span
 from postroom._internal.credentials import REFUSED
 from postroom._internal.redact import redacted
-from postroom._internal.tasks import timeout_after
 from postroom._printable import printable
 from postroom.brokers.client import check_connect_timeout, check_version, respond_within
 from postroom.brokers.nats.mapping import EncodedMessage, is_subject
@@ -219,7 +218,7 @@ class Connection:
         self.write(message.sent(self._inbox + token))
         self._requests[token] = message.subject, future
         try:
-            async with timeout_after(timeout):
+            async with asyncio.timeout(timeout):
                 arrived = await future
         except TimeoutError as error:
             raise BrokerUnavailable(
@@ -348,7 +347,7 @@ def _describe(error: BaseException | None) -> str:
     """Return a client error's text, without the `nats: ` prefix and with secrets redacted."""
     if error is None or isinstance(error, errors.UnexpectedEOF):
         return "closed by the server"
-    if isinstance(error, errors.SecureConnWantedError):  # raised from nats-py 2.17 on
+    if isinstance(error, errors.SecureConnWantedError):
         return NO_TLS
     text = redacted(printable(str(error).removeprefix("nats: ") or type(error).__name__))
     # The protocol has no error codes.

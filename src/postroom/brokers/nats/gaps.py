@@ -51,7 +51,7 @@ from datetime import datetime
 from hashlib import sha256
 from typing import Any, Self
 
-from postroom._internal.tasks import cancel_until_done, timeout_after
+from postroom._internal.tasks import cancel_until_done
 from postroom.abilities.gap_log import NOT_CHECKED_WARNING, UncheckedGaps
 from postroom.broker import Gap
 from postroom.brokers.client import StorageFull
@@ -403,7 +403,7 @@ class GapWatch:
             cancel_until_done(repeating)
             await asyncio.wait((repeating,))
             with suppress(BrokerUnavailable, TimeoutError):  # the checkpoint stays
-                async with timeout_after(_LEAVE_TIMEOUT):
+                async with asyncio.timeout(_LEAVE_TIMEOUT):
                     await self._check(returned, is_last=True)
 
     async def _repeat(self) -> None:

@@ -8,7 +8,6 @@ from contextlib import suppress
 from typing import Any
 
 from postroom._internal.clock import SystemClock, to_micros
-from postroom._internal.tasks import timeout_after
 from postroom.broker import APPLY
 from postroom.brokers.membership import Snapshot
 from postroom.brokers.nats.client import Client
@@ -188,7 +187,7 @@ class Partition(Subscription, PartitionReader[NatsDelivery]):
         self._wanted = min(count, self._prefetch)
         self._schedule_pull()
         with suppress(TimeoutError):
-            async with timeout_after(timeout):
+            async with asyncio.timeout(timeout):
                 await self._arrival.wait()
             return self._redelivering
         return False

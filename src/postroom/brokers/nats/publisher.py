@@ -6,7 +6,6 @@ import re
 from collections import deque
 from collections.abc import Awaitable, Callable, Sequence
 
-from postroom._internal.tasks import timeout_at
 from postroom._printable import printable
 from postroom.brokers.nats.connection import NO_RESPONDERS, Closed, Connection
 from postroom.brokers.nats.mapping import EncodedMessage
@@ -225,7 +224,7 @@ class Publisher:
         timed_out = False
         try:
             self._write()
-            async with timeout_at(until):
+            async with asyncio.timeout_at(until):
                 await call.done
         except TimeoutError:
             timed_out = True

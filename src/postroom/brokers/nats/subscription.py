@@ -13,7 +13,6 @@ from uuid import uuid4
 
 from postroom._internal.clock import LONGEST, SystemClock, nearest_moment
 from postroom._internal.store_clock import store_now
-from postroom._internal.tasks import timeout_after
 from postroom._printable import printable
 from postroom.broker import APPLY
 from postroom.brokers.client import StorageFull
@@ -118,7 +117,7 @@ class Subscription(BufferedSubscription["NatsDelivery"]):
         for task in tuple(self._tasks):
             task.cancel()
         with suppress(BrokerUnavailable, TimeoutError):
-            async with timeout_after(_TIMEOUT):
+            async with asyncio.timeout(_TIMEOUT):
                 await self._requeue_all()
 
     def _longest_pull(self) -> float:

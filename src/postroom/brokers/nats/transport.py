@@ -20,8 +20,6 @@ from nats import errors
 from nats.aio.client import Client
 from nats.aio.transport import Transport
 
-from postroom._internal.tasks import timeout_after
-
 _PERMISSIONS = "permissions violation"
 NO_TLS = "the server offers no TLS, but the URL requires it"
 _INNER = ("_transport", "_process_msg", "_process_err", "_process_info")
@@ -59,7 +57,7 @@ class SocketTransport(Transport):
     async def connect(self, uri: ParseResult, buffer_size: int, connect_timeout: float) -> None:
         """Connect to a server."""
         self._encrypted = False
-        async with timeout_after(connect_timeout):
+        async with asyncio.timeout(connect_timeout):
             self._streams = await asyncio.open_connection(uri.hostname, uri.port, limit=buffer_size)
 
     async def connect_tls(
@@ -72,7 +70,7 @@ class SocketTransport(Transport):
         """Upgrade the connection to TLS."""
         del buffer_size
         name = uri if isinstance(uri, str) else uri.hostname
-        async with timeout_after(connect_timeout):
+        async with asyncio.timeout(connect_timeout):
             await self._writer.start_tls(ssl_context, server_hostname=name)
         self._encrypted = True
 
@@ -176,7 +174,7 @@ class RawClient(Client):
 
     @_transport.setter
     def _transport(self, other: Transport | None) -> None:
-        """Keep our transport: since 2.17, nats-py creates one for each connection attempt."""
+        """Keep our transport: nats-py creates one for each connection attempt."""
 
     async def _process_msg(
         self, sid: int, subject: bytes, reply: bytes, data: bytes, headers: bytes

@@ -28,7 +28,6 @@ from bisect import bisect_left
 
 from pamqp import commands
 
-from postroom._internal.tasks import timeout_after
 from postroom.broker import APPLY
 from postroom.brokers.rabbitmq.channel import Channel, Closed, RawMessage
 from postroom.brokers.rabbitmq.client import (
@@ -124,7 +123,7 @@ class ForeignSubscription(Subscription):
 
     async def _save(self, deliveries: list[RabbitmqDelivery]) -> None:
         try:
-            async with timeout_after(_COPY_TIMEOUT):
+            async with asyncio.timeout(_COPY_TIMEOUT):
                 while deliveries:
                     await deliveries[0].copy_to_dead_letters(_LAST_DELIVERY)
                     deliveries.pop(0)

@@ -16,7 +16,7 @@ from typing import NamedTuple
 from pamqp import commands
 from pamqp.base import Frame
 
-from postroom._internal.tasks import timeout_after, wait_at_most
+from postroom._internal.tasks import wait_at_most
 from postroom.brokers.rabbitmq import frames
 from postroom.brokers.rabbitmq.channel import Channel, ChannelLost, Closed, RawMessage
 from postroom.brokers.rabbitmq.client import MISSING, REFUSED, Client, translate
@@ -102,7 +102,7 @@ class Membership:
             raise translate(lost.closed, f"the member list of {self._group!r}") from lost
         self._announcing = asyncio.create_task(self._keep_announcing())
         with suppress(TimeoutError):
-            async with timeout_after(INTERVAL):
+            async with asyncio.timeout(INTERVAL):
                 while len(self._others) < (counted.consumer_count or 0):
                     self._heard.clear()
                     await self._heard.wait()

@@ -18,7 +18,6 @@ import asyncio
 import math
 from collections.abc import Hashable, Iterable, Sequence
 
-from postroom._internal.tasks import timeout_at
 from postroom.brokers.rabbitmq.url import AmqpUrl
 from postroom.errors import BrokerError, BrokerUnavailable, RefusedForNow
 
@@ -100,7 +99,7 @@ class Nacks:
 async def _is_up(node: AmqpUrl, until: float) -> bool:
     loop = asyncio.get_running_loop()
     try:
-        async with timeout_at(until):
+        async with asyncio.timeout_at(until):
             transport, _ = await loop.create_connection(asyncio.Protocol, node.host, node.port)
     except OSError, ValueError, RuntimeError:  # the last from uvloop
         return False

@@ -21,7 +21,7 @@ from collections.abc import Callable
 from typing import Any
 from zlib import crc32
 
-from postroom._internal.tasks import timeout_after, wait_at_most
+from postroom._internal.tasks import wait_at_most
 from postroom.brokers.partitions import partition_of
 from postroom.brokers.rabbitmq import mapping
 from postroom.brokers.rabbitmq.assignment import assign
@@ -252,7 +252,7 @@ class PartitionedSubscription(BufferedSubscription[RabbitmqDelivery]):
 
     async def _hand_over(self, partition: _Partition) -> None:
         try:
-            async with timeout_after(HANDOVER_TIMEOUT):
+            async with asyncio.timeout(HANDOVER_TIMEOUT):
                 await partition.wait_idle()
         except TimeoutError:
             _log.warning(

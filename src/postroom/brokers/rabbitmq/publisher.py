@@ -21,7 +21,6 @@ from typing import NamedTuple
 
 from pamqp import commands
 
-from postroom._internal.tasks import timeout_at
 from postroom.broker import APPLY, Destination
 from postroom.broker_fields import BrokerFields
 from postroom.brokers.mapping import decode_text, invalid_unicode, too_large
@@ -215,7 +214,7 @@ class Publisher:
         began = self._now()
         self._calls += 1
         try:
-            async with timeout_at(until):
+            async with asyncio.timeout_at(until):
                 await self._write(outgoing, batches)
                 for batch in batches:
                     await asyncio.shield(batch.done)

@@ -14,13 +14,13 @@ messages. They do not count as ready, and until they are handled, RabbitMQ may c
 several consumers.
 """
 
+import asyncio
 import logging
 from contextlib import suppress
 
 from pamqp import commands
 from pamqp.base import Frame
 
-from postroom._internal.tasks import timeout_after
 from postroom.brokers.rabbitmq.bindings import declare_marker
 from postroom.brokers.rabbitmq.channel import ChannelLost
 from postroom.brokers.rabbitmq.client import MAX_PREFETCH, REFUSED, exchange_exists
@@ -101,7 +101,7 @@ async def _send(connection: Connection, methods: list[Frame]) -> None:
     channel = await connection.channel()
     try:
         with suppress(TimeoutError):
-            async with timeout_after(_WRITE_TIMEOUT):
+            async with asyncio.timeout(_WRITE_TIMEOUT):
                 for reply in [channel.begin(method) for method in methods]:
                     await reply
     finally:

@@ -9,7 +9,6 @@ from dataclasses import replace
 
 from pamqp import commands
 
-from postroom._internal.tasks import timeout_after
 from postroom.broker import Sample
 from postroom.brokers.rabbitmq import frames, mapping
 from postroom.brokers.rabbitmq.channel import ChannelLost, Closed, GetOk, RawMessage
@@ -77,7 +76,7 @@ async def _consume(connection: Connection, queue: str, count: int) -> list[RawMe
         with suppress(QueueInUse, TimeoutError):
             await consume(channel, queue, count)
             while len(contents) < count:
-                async with timeout_after(_IDLE_SECONDS):
+                async with asyncio.timeout(_IDLE_SECONDS):
                     contents.append(await arrivals.get())
     finally:
         await channel.close()

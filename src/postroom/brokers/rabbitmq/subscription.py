@@ -14,7 +14,7 @@ from pamqp import commands
 
 from postroom._internal.clock import LONGEST, to_micros
 from postroom._internal.store_clock import store_now
-from postroom._internal.tasks import timeout_after, wait_at_most
+from postroom._internal.tasks import wait_at_most
 from postroom._printable import printable
 from postroom.brokers.rabbitmq import frames, mapping
 from postroom.brokers.rabbitmq.acks import AckBuffer
@@ -222,7 +222,7 @@ class Subscription(BufferedSubscription["RabbitmqDelivery"]):
             if self._unsorted and self._connection is not None and not self.ended:
                 # A standby can become active just before it leaves, as when a whole group pauses.
                 with suppress(BrokerUnavailable, TimeoutError):
-                    async with timeout_after(_RECORD_TIMEOUT):
+                    async with asyncio.timeout(_RECORD_TIMEOUT):
                         await self._record.raise_to(self._connection, self._window)
             await self._wait_for_moves(_TIMEOUT)
         finally:

@@ -12,6 +12,11 @@ transaction, and resends misplaced messages. The owner of partition 0 copies suc
 partition instead of delivering them.
 """
 
+import redis
+
 from postroom.brokers.redis.broker import RedisBroker
+from postroom.connections.detect import require_release
+
+require_release("redis-py", redis.__version__, (8, 0), "redis")
 
 __all__ = ["RedisBroker"]

@@ -1,5 +1,6 @@
 """The Redis driver's API: publish, subscribe, and manage groups and dead letters."""
 
+import asyncio
 import os
 import socket
 from collections.abc import AsyncIterator, Awaitable, Callable, Collection, Mapping, Sequence
@@ -11,7 +12,6 @@ from secrets import token_hex
 from typing import Literal
 
 from postroom._internal.clock import check_span
-from postroom._internal.tasks import timeout_after
 from postroom.abilities.gap_log import UncheckedGaps
 from postroom.broker import (
     APPLY,
@@ -208,7 +208,7 @@ class RedisBroker:
         # Not after each subscription: a consumer that resubscribes must recognize redeliveries.
         for group in {group for group, _ in self._joined}.intersection(self._sources.foreign):
             with suppress(BrokerUnavailable, TimeoutError):  # `status` reports what is left
-                async with timeout_after(self._options.timeout):
+                async with asyncio.timeout(self._options.timeout):
                     await handover.hand_over(self._consuming(), self._names_of(group), group)
 
     async def _disconnect(self) -> None:

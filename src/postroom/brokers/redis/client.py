@@ -22,7 +22,6 @@ from redis.exceptions import (
     ResponseError,
 )
 
-from postroom._internal.tasks import timeout_at
 from postroom.brokers.client import CLOSED, check_version, respond_within
 from postroom.brokers.mapping import decode_text
 from postroom.brokers.redis.mapping import named
@@ -148,13 +147,13 @@ class Client:
         """Yield the connection for exclusive use. Raises BrokerUnavailable."""
         late = BrokerUnavailable(f"{self.place} did not answer in time: nothing was sent")
         try:
-            async with timeout_at(until):
+            async with asyncio.timeout_at(until):
                 await self._lock.acquire()
         except TimeoutError as error:
             raise late from error
         try:
             try:
-                async with timeout_at(until):
+                async with asyncio.timeout_at(until):
                     connection = await self._connected()
             except TimeoutError as error:
                 raise late from error
@@ -219,7 +218,7 @@ class Client:
     ) -> list[Reply]:
         replies: list[Reply] = []
         try:
-            async with timeout_at(until):
+            async with asyncio.timeout_at(until):
                 await connection.send_packed_command(data, check_health=False)
                 for _ in range(count):
                     replies.append(await _read(connection))  # noqa: PERF401 - kept if it breaks
@@ -361,14 +360,10 @@ async def _read(connection: RedisConnection) -> Reply:
 
 async def _is_closed(connection: RedisConnection) -> bool:
     """Return whether the server has closed the connection or sent unsolicited data."""
-    # `can_read_destructive` is the name before redis-py 8. It consumes the data, which is harmless
-    # because the connection is then dropped.
-    client: Any = connection
-    can_read = getattr(client, "can_read", None) or client.can_read_destructive
     for _ in range(2):  # let the event loop poll the socket and deliver the data
         await asyncio.sleep(0)
     try:
-        return not connection.is_connected or bool(await can_read())
+        return not connection.is_connected or await connection.can_read()
     except RedisError, OSError:
         return True
 
@@ -382,7 +377,7 @@ def _abort_of(connection: Any) -> Callable[[], None]:
     socket = transport.get_extra_info("socket")
 
     def abort() -> None:
-        # Python 3.11 raises when aborting a transport that is already closed.
+        # asyncio can raise when aborting a transport that is already closed.
         if socket is not None and socket.fileno() >= 0:
             transport.abort()
 

@@ -19,7 +19,7 @@ from redis.backoff import NoBackoff
 from redis.exceptions import AuthenticationError, RedisError
 
 from postroom._internal.credentials import REFUSED
-from postroom._internal.tasks import cancel_until_done, timeout_after
+from postroom._internal.tasks import cancel_until_done
 from postroom.brokers.redis.protocol import describe, has_prefix
 from postroom.brokers.redis.url import SentinelUrl
 from postroom.errors import BrokerUnavailable
@@ -118,7 +118,7 @@ class Sentinels:
 
     async def _answer(self, client: Redis) -> _Primary | str:
         try:
-            async with timeout_after(self._timeout):
+            async with asyncio.timeout(self._timeout):
                 return await self._ask(client)
         except TimeoutError:
             return f"did not answer within {self._timeout:g} s"

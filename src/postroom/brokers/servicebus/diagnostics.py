@@ -7,6 +7,7 @@ consumer, `status` lists no subscriptions, and `doctor` checks them only if anot
 to Postroom's own topics.
 """
 
+import asyncio
 from collections.abc import Iterable, Iterator, Sequence
 from contextlib import suppress
 from dataclasses import replace
@@ -14,7 +15,7 @@ from datetime import timedelta
 from typing import Any
 
 from postroom._internal.clock import span
-from postroom._internal.tasks import for_each, timeout_after
+from postroom._internal.tasks import for_each
 from postroom.broker import TopologyPart
 from postroom.brokers.destinations import destination_part
 from postroom.brokers.partitions import MOVE, mismatch
@@ -66,7 +67,7 @@ class Diagnostics:
         Never raises: a consumer works without the management API.
         """
         with suppress(BrokerUnavailable, SettingsError, TimeoutError):
-            async with timeout_after(_QUICK):
+            async with asyncio.timeout(_QUICK):
                 found = await for_each(sources, self._inspect)
             missing = [s.topic for s, (it, _) in zip(sources, found, strict=True) if it is None]
             if missing and any(it is not None and mark_of(it) for it, _ in found):

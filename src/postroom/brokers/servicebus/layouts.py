@@ -8,7 +8,6 @@ import asyncio
 import logging
 import math
 
-from postroom._internal.tasks import timeout_after
 from postroom.broker import APPLY
 from postroom.brokers.servicebus.management import Management
 from postroom.brokers.servicebus.names import Names
@@ -46,7 +45,7 @@ class Layouts:
             return partitions
         required = self._required or partitions is not None
         try:
-            async with timeout_after(timeout if required else min(timeout, _OPTIONAL_TIMEOUT)):
+            async with asyncio.timeout(timeout if required else min(timeout, _OPTIONAL_TIMEOUT)):
                 partitions = await self._read(topic)
             max_age = _MAX_AGE if self._required or partitions else _MAX_AGE_UNPARTITIONED
         except (BrokerUnavailable, TimeoutError) as error:

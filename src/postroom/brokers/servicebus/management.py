@@ -13,7 +13,6 @@ from typing import TYPE_CHECKING, Any
 from azure.core.exceptions import ResourceNotFoundError
 
 from postroom._internal.credentials import REFUSED
-from postroom._internal.tasks import timeout_after
 from postroom.brokers.client import CLOSED
 from postroom.brokers.servicebus.client import Namespace
 from postroom.brokers.servicebus.errors import text_of
@@ -184,7 +183,7 @@ class Management:
         sdk = await self._connect()
         pauses = iter(_PAUSES)
         try:
-            async with timeout_after(self._namespace.timeout):
+            async with asyncio.timeout(self._namespace.timeout):
                 while True:
                     try:
                         return await request(sdk)

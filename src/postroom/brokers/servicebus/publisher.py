@@ -24,7 +24,7 @@ from azure.servicebus.exceptions import (
     ServiceBusQuotaExceededError,
 )
 
-from postroom._internal.tasks import discard_error, task_group, timeout_after, timeout_at
+from postroom._internal.tasks import discard_error, task_group
 from postroom.broker import APPLY
 from postroom.brokers.results import BatchResults
 from postroom.brokers.servicebus import errors
@@ -129,7 +129,7 @@ class Publisher:
         """Return one result per message by this event loop time."""
         call = _Call(messages, until)
         try:
-            async with timeout_at(until):
+            async with asyncio.timeout_at(until):
                 await self._lock.acquire()
         except TimeoutError:
             return [self._out_of_time(call)] * len(messages)
@@ -196,7 +196,7 @@ class Publisher:
         other = next((name for name in (*candidates, self._probe) if name != topic), _PROBE)
         link = self._namespace.sender(other)
         try:
-            async with timeout_after(call.remaining / 2):
+            async with asyncio.timeout(call.remaining / 2):
                 await link.open()
         except Exception as error:  # noqa: BLE001 - the SDK does not wrap all of its errors
             if not errors.is_missing(error):

@@ -10,7 +10,6 @@ from sqlite3 import Connection
 
 from postroom._internal.clock import LONGEST, Clock, nearest_moment, to_micros
 from postroom._internal.store_clock import store_now
-from postroom._internal.tasks import timeout_after
 from postroom.brokers.sqlite import deliveries
 from postroom.brokers.sqlite.deliveries import Consumer, DeliveryRow, PollResult
 from postroom.brokers.sqlite.worker import Worker
@@ -170,7 +169,7 @@ class Subscription(AsyncIterator["EmbeddedDelivery"]):
         if self._stale and self._polling is None and len(self._in_flight) < self._prefetch:
             seconds = min(seconds, max(self._poll_at - self._loop.time(), 0.001))
         try:
-            async with timeout_after(seconds):
+            async with asyncio.timeout(seconds):
                 await self._changed.wait()
         except TimeoutError:
             self._stale = True

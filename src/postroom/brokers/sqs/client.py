@@ -13,7 +13,6 @@ import boto3
 from botocore import xform_name
 from botocore.config import Config
 
-from postroom._internal.tasks import timeout_after
 from postroom.broker import APPLY
 from postroom.brokers.client import CLOSED
 from postroom.brokers.sqs import errors
@@ -217,7 +216,7 @@ class Client:
         if self._closed:
             raise BrokerUnavailable(CLOSED)
         try:
-            async with timeout_after(self.options.timeout + parameters.get("WaitTimeSeconds", 0)):
+            async with asyncio.timeout(self.options.timeout + parameters.get("WaitTimeSeconds", 0)):
                 return await asyncio.wrap_future(self._threads.submit(work))
         except Exception as error:  # noqa: BLE001 - the SDK does not wrap all of its errors
             failure = errors.of_request(error, self._describe(action, parameters))

@@ -17,7 +17,7 @@ from collections import Counter, deque
 from collections.abc import Callable, Sequence
 from contextlib import suppress
 
-from postroom._internal.tasks import task_group, timeout_at
+from postroom._internal.tasks import task_group
 from postroom.broker import Destination
 from postroom.brokers.destinations import missing_destination
 from postroom.brokers.results import BatchResults
@@ -161,7 +161,7 @@ class Publisher:
         self._calls.add(call)
         try:
             with suppress(TimeoutError):
-                async with timeout_at(until):
+                async with asyncio.timeout_at(until):
                     for other in earlier:
                         await other.ended.wait()
                     # A request that starts late would time out, which looks like an outage.

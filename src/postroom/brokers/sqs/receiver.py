@@ -11,7 +11,7 @@ from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass
 from uuid import uuid4
 
-from postroom._internal.tasks import for_each, timeout_after, wait_at_most
+from postroom._internal.tasks import for_each, wait_at_most
 from postroom.brokers.sqs import errors
 from postroom.brokers.sqs.client import BATCH, TRANSIENT, Client, Fields
 from postroom.brokers.sqs.names import FIFO
@@ -165,7 +165,7 @@ class Receiver:
         began = self._loop.time()
         try:
             # A hung request must leave time for another.
-            async with timeout_after(max(self._visibility / 3, 1)):
+            async with asyncio.timeout(max(self._visibility / 3, 1)):
                 results = await self._set_visibility(receipts, self._visibility)
         except TimeoutError:
             self._renewal_error, self.left_invisible = "a renewal timed out", True

@@ -11,7 +11,7 @@ from contextlib import contextmanager
 from dataclasses import dataclass, field
 from datetime import timedelta
 
-from postroom._internal.tasks import for_each, timeout_at, to_its_end
+from postroom._internal.tasks import for_each, to_its_end
 from postroom.broker import Sample
 from postroom.brokers.sqs import mapping
 from postroom.brokers.sqs.client import BATCH, Client, Fields
@@ -171,7 +171,7 @@ class Subscription(BufferedSubscription["SqsDelivery"]):
         while not self.closed and self._room < wanted:
             self._room_changed.clear()
             try:
-                async with timeout_at(deadline if wanted > 1 else None):
+                async with asyncio.timeout_at(deadline if wanted > 1 else None):
                     await self._room_changed.wait()
             except TimeoutError:
                 wanted = 1

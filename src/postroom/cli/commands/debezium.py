@@ -1,12 +1,12 @@
 """The `debezium` command: print what the connector of external routes needs, or wait for it."""
 
+import asyncio
 from datetime import timedelta
 from typing import Annotated
 
 import typer
 
 from postroom._internal.clock import span
-from postroom._internal.tasks import timeout_after
 from postroom.app import Postroom
 from postroom.checks.broker import external_broker
 from postroom.checks.published import Comparison
@@ -105,7 +105,7 @@ async def _wait(postroom: Postroom, limit: timedelta) -> Comparison:
     store, confirmed = replicating(postroom), False
     last_seq = await store.last_external() or 0
     try:
-        async with timeout_after(limit.total_seconds()):
+        async with asyncio.timeout(limit.total_seconds()):
             await wait_until_published(store)
             confirmed = True
             comparison = await verify_published(postroom, last_seq, actor=actor())

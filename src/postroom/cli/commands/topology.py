@@ -11,6 +11,7 @@ without consumers gets no resources of Postroom's if each of its routes has an `
 or `stream`.
 """
 
+import asyncio
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, replace
 from typing import Annotated
@@ -18,7 +19,6 @@ from typing import Annotated
 import typer
 
 from postroom._internal.redact import redacted
-from postroom._internal.tasks import timeout_after
 from postroom.app import Postroom
 from postroom.broker import (
     Broker,
@@ -255,7 +255,7 @@ async def _inspect(
     if isinstance(broker, TopologyPruner):
         topics = await stored_topics(settings, needed.groups, consumers)
     try:
-        async with timeout_after(None if required else _INSPECTION_SECONDS):
+        async with asyncio.timeout(None if required else _INSPECTION_SECONDS):
             await broker.open()
             parts = await broker.inspect_topology(needed.groups, other_topics=topics)
             if needed.has_route_parts:
@@ -301,7 +301,7 @@ async def _inspect_routes(needed: _BrokerTopology, check: RouteCheck) -> _Broker
     positions = {(part.kind, part.name): index for index, part in enumerate(parts)}
     reason = None
     try:
-        async with timeout_after(_ROUTE_INSPECTION_SECONDS):
+        async with asyncio.timeout(_ROUTE_INSPECTION_SECONDS):
             await needed.broker.open()
             async for route_part in check.parts(needed.name, needed.broker):
                 part = route_part.part

@@ -30,7 +30,6 @@ from collections.abc import Awaitable, Callable, Iterator, Mapping
 from contextlib import suppress
 
 from postroom._internal.cache import BoundedCache
-from postroom._internal.tasks import timeout_after
 from postroom.consumer.attempts.admission import Admission
 from postroom.consumer.attempts.request import Attempt
 from postroom.consumer.attempts.turns import Turn, Turns, process_turns
@@ -190,7 +189,7 @@ class CrashLoopGuard:
             # `write_each` would stop at a count that has reached its limit.
             resets = (self._store.start(self._consumer, n, _RESET, most=2**31 - 1) for n in names)
             with suppress(Exception):  # those messages then take turns
-                async with timeout_after(_CLOSE_TIMEOUT):
+                async with asyncio.timeout(_CLOSE_TIMEOUT):
                     await self._database.write_each(resets)
 
     def _allowed_turns(self, after_crash: bool) -> Iterator[tuple[Turn, int]]:

@@ -12,7 +12,7 @@ from functools import partial
 from typing import NamedTuple, overload
 
 from postroom._internal.cache import BoundedCache
-from postroom._internal.tasks import timeout_after, to_its_end
+from postroom._internal.tasks import to_its_end
 from postroom._observers import Observers
 from postroom.connections.commit_guard import ENDED, CommitGuard, check_and_guard, mark_and_guard
 from postroom.connections.transaction import JoinedTransaction
@@ -247,7 +247,7 @@ class Deduplicator:
         # `unmark` counts only this attempt's rows: after a rollback, a copy may have its own.
         count_own_rows = statement_work(self._options.store.unmark(guard.mark))
         with suppress(Exception):  # only the report depends on it
-            async with timeout_after(_CLEANUP_SECONDS):
+            async with asyncio.timeout(_CLEANUP_SECONDS):
                 if await self._database.executor.dry_run(count_own_rows):
                     messages = (each for _, started in progress.started for each in started)
                     marked = filter(self._options.handlers.uses_inbox, messages)
@@ -306,7 +306,7 @@ class Deduplicator:
         """Delete the inbox rows now: the process that gets the redelivery will not know of them."""
         for message in messages:
             try:
-                async with timeout_after(_CLEANUP_SECONDS):
+                async with asyncio.timeout(_CLEANUP_SECONDS):
                     await self.unmark(message)
             except Exception as error:
                 self._warn(

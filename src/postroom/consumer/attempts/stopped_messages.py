@@ -15,7 +15,6 @@ from collections.abc import Mapping
 from contextlib import suppress
 
 from postroom._internal.cache import BoundedCache
-from postroom._internal.tasks import timeout_after
 from postroom.abilities.browsing import BLOCK, Browsable, Checksum
 from postroom.connections.commit_guard import ENDED_BY_HANDLER
 from postroom.consumer.options import ConsumerOptions
@@ -65,7 +64,7 @@ class StoppedMessages:
                 return
             # The attempt reports an outage, and a role need not be allowed to read the outbox.
             with suppress(StoreError, TimeoutError):
-                async with timeout_after(_TIMEOUT):
+                async with asyncio.timeout(_TIMEOUT):
                     await self._read(self._store)
             seconds = time.monotonic() - started
             # The lower of two, because a busy event loop can make any read look slow.

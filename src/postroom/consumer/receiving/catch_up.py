@@ -6,7 +6,6 @@ from contextlib import contextmanager, suppress
 from datetime import datetime, timedelta
 from typing import NamedTuple
 
-from postroom._internal.tasks import timeout_after
 from postroom.broker import ALL_TOPICS, Delivery, Keeper, LagReader
 from postroom.consumer.options import ConsumerOptions
 from postroom.errors import PostroomError
@@ -69,7 +68,7 @@ class _Position:
         group = self._options.group
         topics = self._options.topics
         with suppress(PostroomError, TimeoutError):  # the consumer may lack the permission
-            async with timeout_after(_QUERY_TIMEOUT):
+            async with asyncio.timeout(_QUERY_TIMEOUT):
                 if isinstance(self._broker, Keeper):
                     queues = [
                         queue

@@ -19,7 +19,7 @@ from collections.abc import Callable, Sequence
 from contextlib import suppress
 from typing import Any
 
-from postroom._internal.tasks import timeout_after, wait_at_most
+from postroom._internal.tasks import wait_at_most
 from postroom.abilities.workers import Worker, fingerprint
 from postroom.broker import Delivery
 from postroom.consumer.attempts.shared import SharedParts
@@ -183,7 +183,7 @@ class HeldDeliveries:
     async def _live_peers(self) -> Sequence[Worker] | None:
         """Return the consumer's other live workers; None if they cannot be read."""
         with suppress(TimeoutError):
-            async with timeout_after(self._patience):
+            async with asyncio.timeout(self._patience):
                 if workers := await self._parts.peers.read():
                     name = self._parts.name
                     return [worker for worker in workers if worker.is_alive and worker.name != name]
@@ -216,7 +216,7 @@ class HeldDeliveries:
         is_stored = False
         if any(map(_should_store, deliveries)):
             with suppress(TimeoutError):  # the outage may be the database's
-                async with timeout_after(self._patience):
+                async with asyncio.timeout(self._patience):
                     is_stored = await self.store(deliveries)
         subscription.progressed = progressed  # the outage goes on
         return is_stored

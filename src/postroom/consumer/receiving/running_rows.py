@@ -11,7 +11,6 @@ from contextlib import suppress
 from dataclasses import replace
 from typing import Any, cast
 
-from postroom._internal.tasks import timeout_after
 from postroom.abilities.optional import KeepsCancellations
 from postroom.abilities.reserved_rows import RUNNING_IN
 from postroom.abilities.workers import INTERRUPTED, HandOver, RecordsWorkers
@@ -64,7 +63,7 @@ class RunningRows:
         finally:
             # After a success, the inbox worker finds a duplicate, and frees the key.
             with suppress(TimeoutError):
-                async with timeout_after(_RELEASE_TIMEOUT):
+                async with asyncio.timeout(_RELEASE_TIMEOUT):
                     await self.settle(message_id, INTERRUPTED)
 
     async def _find(self, message_id: str) -> HandOver | None:

@@ -22,7 +22,7 @@ from contextlib import suppress
 from typing import cast
 
 from postroom._internal.cache import BoundedCache
-from postroom._internal.tasks import timeout_after, to_its_end
+from postroom._internal.tasks import to_its_end
 from postroom._printable import printable
 from postroom.abilities.reserved_rows import AWAITS_KEY
 from postroom.abilities.workers import INTERRUPTED, HandOver, RecordsWorkers, running_in
@@ -198,7 +198,7 @@ class Handovers:
     async def release(self) -> None:
         """After a cancelled stop, let the next owner start the interrupted messages at once."""
         with suppress(StoreError, TimeoutError):  # they become due after a lease
-            async with timeout_after(_RELEASE_TIMEOUT):
+            async with asyncio.timeout(_RELEASE_TIMEOUT):
                 for row in tuple(self.rows.values()):
                     handover = HandOver(row.entry, self._name)
                     settled = Settled(row.entry, INTERRUPTED)

@@ -14,7 +14,6 @@ from functools import partial
 from itertools import count
 from typing import NamedTuple, cast
 
-from postroom._internal.tasks import timeout_after
 from postroom.abilities.reserved_rows import probe_id
 from postroom.abilities.store_extensions import CallGroups
 from postroom.connections.asyncpg import checked_commit
@@ -110,7 +109,7 @@ class CommitCheck:
             return await self._check_through_begin(committed, undone, in_store=bool(visible))
         # A transaction that was left open may block or fail these writes.
         with suppress(Exception):
-            async with timeout_after(2):
+            async with asyncio.timeout(2):
                 return (
                     await self._check_through_begin(committed, undone, in_store=False)
                     or NOT_VISIBLE

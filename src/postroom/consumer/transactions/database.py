@@ -12,7 +12,6 @@ from typing import cast
 
 from postroom import events
 from postroom._derived_ids import RowCheck
-from postroom._internal.tasks import timeout_after
 from postroom._observers import Observers
 from postroom._printable import printable
 from postroom.abilities.failover import OtherServerError
@@ -347,7 +346,7 @@ class ConsumerDatabase:
         """Return the result of `check`, or a reason if the database does not respond in time."""
         least = 0 if self.is_begin_verified else _FIRST_PROBE_TIMEOUT
         try:
-            async with timeout_after(max(self._options.lease.total_seconds() / 4, least)):
+            async with asyncio.timeout(max(self._options.lease.total_seconds() / 4, least)):
                 return await check
         except TimeoutError:
             return explain_timeout(_TIMED_OUT)

@@ -26,7 +26,6 @@ from functools import partial
 from typing import Any, cast
 
 from postroom._derived_ids import connections_in_use, without_cause
-from postroom._internal.tasks import timeout_after
 from postroom._observers import Observers
 from postroom.chain import clear_chain_block, keeping_chain_headers
 from postroom.codecs.unique import options_of
@@ -239,7 +238,7 @@ class Executor:
         """Stop the statements of disconnected MySQL sessions, which would keep their locks."""
         for session in sessions:
             with suppress(Exception):  # the session has usually ended already
-                async with timeout_after(_KILL_WITHIN):
+                async with asyncio.timeout(_KILL_WITHIN):
                     await self.run(statement_work(kill_query(session)))
 
 
@@ -395,8 +394,8 @@ class TaskJob:
     """One transaction in a task of its own.
 
     `begin`, the handler and the commit share the task, because `async_scoped_session` and similar
-    registries find the connection by the current task. It is not the consumer's own task: before
-    Python 3.13, a failed `asyncio.TaskGroup` can leave the task that it ran in marked as cancelled.
+    registries find the connection by the current task. It is not the consumer's own task, so that a
+    handler's cancellation cannot look like a shutdown.
     """
 
     __slots__ = ("_work", "block", "drivers", "error", "parent", "value")

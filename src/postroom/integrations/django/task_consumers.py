@@ -8,6 +8,7 @@ from django.utils.module_loading import import_string
 from postroom.consumer import Consumer
 from postroom.errors import SettingsError
 from postroom.integrations.django.conf import celery_setting, databases
+from postroom.integrations.django.tasks import PostroomBackend
 
 
 def celery_consumers() -> list[Consumer]:
@@ -23,12 +24,11 @@ def celery_consumers() -> list[Consumer]:
 
 def backend_consumers() -> Iterator[Consumer]:
     """Yield the consumers of each `PostroomBackend` in TASKS."""
-    for alias, params in getattr(settings, "TASKS", {}).items():
+    for alias, params in settings.TASKS.items():
         path = params.get("BACKEND", "")
         try:
             backend = import_string(path)
         except ImportError as error:
             raise SettingsError(f"TASKS[{alias!r}]: cannot import {path!r}: {error}") from error
-        # Not issubclass: before Django 6, importing that class needs the backport.
-        if hasattr(backend, "postroom_consumers"):
+        if issubclass(backend, PostroomBackend):
             yield from backend(alias, params).postroom_consumers()

@@ -1,4 +1,4 @@
-"""A backend for `django.tasks`, or for its backport `django-tasks`."""
+"""A backend for `django.tasks`."""
 
 import asyncio
 import json
@@ -11,14 +11,14 @@ from datetime import datetime
 from functools import partial
 from importlib import import_module
 from inspect import iscoroutinefunction
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
-import django
 from asgiref.sync import SyncToAsync, async_to_sync
 from django.apps import apps
-from django.conf import settings
 from django.core.checks import CheckMessage, Error
 from django.db import DEFAULT_DB_ALIAS, connections, transaction
+from django.tasks import base, signals
+from django.tasks.backends.base import BaseTaskBackend
 from django.utils import timezone
 
 from postroom._derived_ids import follow_up_id
@@ -37,16 +37,6 @@ from postroom.integrations.django.outbox import put_task
 from postroom.message import Message
 from postroom.outcome import Dead
 from postroom.route import local_type
-
-if TYPE_CHECKING or django.VERSION < (6,) or "django_tasks" in settings.INSTALLED_APPS:
-    try:
-        from django_tasks import base, signals
-        from django_tasks.backends.base import BaseTaskBackend
-    except ImportError as error:
-        raise ImportError(f"{error}: use Django 6, or install django-tasks>=0.12") from error
-else:
-    from django.tasks import base, signals
-    from django.tasks.backends.base import BaseTaskBackend
 
 _OWN_OPTIONS = ("database", "atomic", "modules")
 _CANCEL_CHECK = 0.2

@@ -133,8 +133,7 @@ class Proxy:
         listening = () if self._server is None else self._server.sockets
         for each in listening:
             self._loop.remove_reader(each.fileno())
-        # A newly accepted connection gets its task only some loop iterations later, and up to
-        # Python 3.11 it stays open if the server closes before that.
+        # A newly accepted connection gets its task only some loop iterations later.
         while others := asyncio.all_tasks() - {asyncio.current_task()}:
             self._reset()
             for task in tuple(self._tasks):

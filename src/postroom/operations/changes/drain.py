@@ -14,7 +14,7 @@ from dataclasses import dataclass
 from datetime import UTC, datetime
 from typing import cast
 
-from postroom._internal.tasks import cancel_until_done, timeout_after
+from postroom._internal.tasks import cancel_until_done
 from postroom.broker import ALL_TOPICS, BacklogReader, Broker, Dated, Delivery, Keeper, QueueStatus
 from postroom.errors import BrokerUnavailable, DeliveryLost, InvalidOperation
 from postroom.operations.groups import queue_size
@@ -166,7 +166,7 @@ async def _receive(
     first: list[Delivery] = []
     with suppress(TimeoutError, StopAsyncIteration):
         while len(first) < min(unsorted, _PREFETCH):
-            async with timeout_after(_REDELIVERY_SECONDS):
+            async with asyncio.timeout(_REDELIVERY_SECONDS):
                 first.append(await anext(deliveries))
     for delivery in sorted(first, key=lambda each: cast("Dated", each).published_at or _NO_TIME):
         arrived.put_nowait(delivery)
@@ -177,7 +177,7 @@ async def _receive(
 async def _next_batch(arrived: asyncio.Queue[Delivery]) -> list[Delivery]:
     batch = []
     with suppress(TimeoutError):
-        async with timeout_after(_CHECK_INTERVAL):
+        async with asyncio.timeout(_CHECK_INTERVAL):
             batch.append(await arrived.get())
     while len(batch) < _BATCH and not arrived.empty():
         batch.append(arrived.get_nowait())

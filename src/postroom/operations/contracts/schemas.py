@@ -177,7 +177,7 @@ def _constraints(kind: types.Type, size: str) -> Schema:
 
 
 def _description(cls: Any) -> Schema:
-    text = inspect.cleandoc(vars(cls).get("__doc__") or "")
+    text = inspect.cleandoc(cls.__doc__ or "")
     # A generated docstring is the signature, which shows the defaults.
     is_generated = text.startswith(f"{cls.__name__}(")
     return {"description": text} if text and not is_generated else {}

@@ -6,13 +6,13 @@ reported if it does not shrink for six seconds, so a check can take that long. T
 0 for an empty queue, and absent while the queue moves.
 """
 
+import asyncio
 import time
 from collections.abc import Sequence
 from contextlib import suppress
 from dataclasses import dataclass, replace
 from datetime import UTC, datetime, timedelta
 
-from postroom._internal.tasks import timeout_after
 from postroom.app import Postroom
 from postroom.broker import ALL_TOPICS, QueueStatus
 from postroom.errors import StoreError
@@ -111,7 +111,7 @@ class QueueAges:
             return queue
         since = None
         with suppress(StoreError, TimeoutError):
-            async with timeout_after(self._timeout):
+            async with asyncio.timeout(self._timeout):
                 inboxes = await sources.inbox(name).store.inboxes(window=_BURST)
                 handled_at = next((row.last_at for row in inboxes if row.consumer == name), _NEVER)
                 if status.at - handled_at <= limit:

@@ -12,7 +12,6 @@ from typing import Any
 
 from postroom._internal.clock import LONGEST
 from postroom._internal.redact import redacted
-from postroom._internal.tasks import timeout_after
 from postroom.abilities.gap_log import GapLog
 from postroom.abilities.reserved_rows import lacks_handler, waits_without_failure
 from postroom.abilities.running_rows import is_handed_over
@@ -451,7 +450,7 @@ class StatusReader:
         if not is_needed:
             return replace(status, queues=())
         try:
-            async with timeout_after(_BROKER_TIMEOUT if self.monitoring else None):
+            async with asyncio.timeout(_BROKER_TIMEOUT if self.monitoring else None):
                 await ping(broker, probe=self.probe and self.probe_brokers, passive=self.passive)
                 return await self._with_queues(status, consumers)
         except ListingUnavailable as error:

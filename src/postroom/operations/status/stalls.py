@@ -12,6 +12,7 @@ role's session needs `pg_read_all_stats`. For MySQL and MariaDB, the warning lis
 sessions that are old enough to have the lock.
 """
 
+import asyncio
 import time
 from collections.abc import Iterator, Sequence
 from dataclasses import replace
@@ -19,7 +20,6 @@ from datetime import datetime, timedelta
 
 from postroom._internal import shell
 from postroom._internal.clock import span
-from postroom._internal.tasks import timeout_after
 from postroom._printable import printable
 from postroom.abilities.lock_holders import FindsLockHolders, LockHolder, LockHolders
 from postroom.abilities.workers import Worker
@@ -199,7 +199,7 @@ async def _lock_holders(inbox: ConsumerStatus, sources: Sources, age: timedelta)
     if not isinstance(store, FindsLockHolders):
         return LockHolders()
     try:
-        async with timeout_after(_TIMEOUT):
+        async with asyncio.timeout(_TIMEOUT):
             return await store.lock_holders(within=age + _HEARTBEAT_DELAY)
     except StoreError, TimeoutError:
         return LockHolders(has_failed=True)

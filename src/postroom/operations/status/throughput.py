@@ -7,7 +7,6 @@ import asyncio
 from collections.abc import Mapping
 from datetime import UTC, datetime, timedelta
 
-from postroom._internal.tasks import timeout_after
 from postroom.operations.members import CONCURRENCY
 from postroom.operations.status.reader import StatusReader
 from postroom.store import Activity, ActivityReader, Store
@@ -52,7 +51,7 @@ class Throughput:
         self._counts = {name: self._counts.get(name, {}) for name in stores}
 
         async def update_one(name: object, store: Store) -> None:
-            async with slots, timeout_after(_TIMEOUT):
+            async with slots, asyncio.timeout(_TIMEOUT):
                 await self._update(store, self._counts[name])
 
         # The status reports the errors, and opens the stores.

@@ -1,13 +1,15 @@
 """Open connections, check the database's options, and classify errors by number."""
 
+import asyncio
 from collections.abc import Mapping
 from functools import partial
 
+import pymssql
 from pymssql import _mssql
 
 from postroom._internal.redact import redacted
-from postroom._internal.tasks import timeout_after
 from postroom.connections import mssql_errors
+from postroom.connections.detect import require_release
 from postroom.errors import StoreError, StoreUnavailable
 from postroom.stores.mssql.certificates import handshake_fix, verified_login
 from postroom.stores.mssql.connection import MssqlConnection
@@ -15,6 +17,8 @@ from postroom.stores.mssql.thread import ConnectionThread
 from postroom.stores.mssql.url import parse
 from postroom.stores.passwords import Password, resolve
 from postroom.stores.polling.server import Cause, Timeouts
+
+require_release("pymssql", pymssql.__version__, (2, 5), "mssql")
 
 _OLDEST_LEVEL = 130
 """The compatibility level of SQL Server 2016, which OPENJSON needs."""
@@ -46,7 +50,7 @@ class MssqlServer:
     async def connect(self) -> MssqlConnection:
         """Connect; raise StoreError if the database lacks an option that the store needs."""
         url = self._url
-        async with timeout_after(url.connect_timeout or self._timeouts.connect.total_seconds()):
+        async with asyncio.timeout(url.connect_timeout or self._timeouts.connect.total_seconds()):
             password = await resolve(self._password, StoreError)
             # Not `pymssql.connect`, which changes the login timeout of the whole process.
             log_in = partial(
@@ -80,7 +84,7 @@ class MssqlServer:
         if number is None:
             return StoreUnavailable(f"{self.location}: {str(error) or type(error).__name__}")
         # After the first message, pymssql appends FreeTDS's general ones.
-        messages = error.args[0][1].decode(errors="replace").split("DB-Lib error message")
+        messages = error.args[0][1].split("DB-Lib error message")
         text = " ".join((messages[0] or messages[1].partition(":")[2]).split())
         if reason := mssql_errors.outage_reason(number):
             advice = handshake_fix(self._url, error)

@@ -96,7 +96,7 @@ def _verifies(options: dict[str, str]) -> bool | None:
     encrypt, trust = options.get("encrypt"), options.get("trustservercertificate")
     if encrypt == "strict":
         raise ValueError(
-            "pymssql does not support Encrypt=strict (TDS 8): give the store a URL with "
+            "the store does not support Encrypt=strict (TDS 8): give the store a URL with "
             "Encrypt=yes, which verifies the certificate too"
         )
     if encrypt not in {None, *_YES, *_NO} or trust not in {None, *_YES, *_NO}:

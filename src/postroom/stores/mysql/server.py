@@ -1,5 +1,6 @@
 """Open connections, with TLS and failover between hosts, and classify errors by number."""
 
+import asyncio
 import ssl
 from collections.abc import Mapping
 from typing import Any
@@ -8,7 +9,6 @@ from asyncmy.constants.CLIENT import FOUND_ROWS, MULTI_STATEMENTS, SSL
 from asyncmy.errors import MySQLError
 
 from postroom._internal.redact import redacted
-from postroom._internal.tasks import timeout_after
 from postroom.connections import mysql_errors
 from postroom.connections.outages import too_many_connections
 from postroom.connections.sqlstates import STATEMENT_TIMEOUT
@@ -117,7 +117,7 @@ class MysqlServer:
 
     async def _connect(self, host: tuple[str, int]) -> tuple[MysqlConnection, bool]:
         seconds = self._url.connect_timeout or self._timeouts.connect.total_seconds()
-        async with timeout_after(seconds):
+        async with asyncio.timeout(seconds):
             driver = await self._log_in(host)
             try:
                 connection = MysqlConnection(driver, self._sql, self._prefix, self._timeouts)

@@ -7,7 +7,7 @@ from collections.abc import Awaitable, Callable, Mapping
 from contextlib import suppress
 from dataclasses import dataclass
 
-from postroom._internal.tasks import timeout_after, timeout_at, to_its_end
+from postroom._internal.tasks import to_its_end
 from postroom.connections.outages import too_many_connections, wrong_server
 from postroom.errors import StoreError, StoreUnavailable
 from postroom.stores.connecting import AT_LIMIT, Slots, as_connection_error
@@ -80,7 +80,7 @@ class Pool:
             return
         try:
             with suppress(*self._errors):
-                async with timeout_after(self._timeouts.statement.total_seconds()):
+                async with asyncio.timeout(self._timeouts.statement.total_seconds()):
                     await slots.wait_until_unused()
                     for connection in self._idle:
                         await connection.close()
@@ -129,7 +129,7 @@ class Pool:
         timeout = self._timeouts.statement
         transaction = Transaction(connection, self._sql, None, timeout.total_seconds())
         identity: str | None = None
-        async with timeout_after(timeout.total_seconds()):
+        async with asyncio.timeout(timeout.total_seconds()):
             try:
                 # A proxy may send other transactions to a replica.
                 await connection.begin(Mode.WRITE, timeout)
@@ -191,12 +191,12 @@ class Pool:
                 self._exhausted_at = time.monotonic()
             try:
                 if mode is not None:
-                    async with timeout_after(seconds):
+                    async with asyncio.timeout(seconds):
                         await connection.begin(mode, timeout)
                 result = await procedure(Transaction(connection, self._sql, self._now(), seconds))
                 if mode is not None:
                     this.committing = mode is not Mode.READ
-                    async with timeout_after(seconds):
+                    async with asyncio.timeout(seconds):
                         await connection.commit()
             except BaseException:
                 connection.abort()
@@ -236,7 +236,7 @@ class Pool:
 
     async def _acquire(self, slots: Slots, deadline: float) -> None:
         try:
-            async with timeout_at(deadline):
+            async with asyncio.timeout_at(deadline):
                 await slots.acquire()
         except TimeoutError:
             if slots.is_reduced:
@@ -264,7 +264,7 @@ async def _identity(tx: Transaction) -> str | None:
 
 async def _close(connection: Connection) -> None:
     try:
-        async with timeout_after(_GRACE):
+        async with asyncio.timeout(_GRACE):
             await connection.close()
     except BaseException:
         connection.abort()

@@ -1,5 +1,6 @@
 """Run named queries on one of the store's own connections."""
 
+import asyncio
 import re
 from collections import defaultdict
 from collections.abc import Mapping, Sequence
@@ -7,7 +8,6 @@ from dataclasses import dataclass
 from functools import lru_cache
 from typing import Any
 
-from postroom._internal.tasks import timeout_after
 from postroom.stores.polling.server import Connection, Result
 from postroom.stores.rows import text_of, text_or_bytes
 
@@ -94,16 +94,16 @@ class Transaction:
 
     async def script(self, sql: str) -> None:
         """Run several statements without parameters."""
-        async with timeout_after(self.timeout):
+        async with asyncio.timeout(self.timeout):
             await self.connection.execute(sql, None)
 
     async def new_seqs(self, count: int) -> Sequence[int]:
         """Reserve seqs at the end of the order, ascending."""
-        async with timeout_after(self.timeout):
+        async with asyncio.timeout(self.timeout):
             return await self.connection.new_seqs(count)
 
     async def _execute(self, sql: str, values: Mapping[str, object]) -> Result:
-        async with timeout_after(self.timeout):
+        async with asyncio.timeout(self.timeout):
             return await self.connection.execute(sql, {"now": self.now, **values})
 
 

@@ -18,7 +18,6 @@ from typing import Any
 import asyncpg
 
 from postroom._internal.redact import redacted
-from postroom._internal.tasks import timeout_after
 from postroom.connections.outages import too_many_connections
 from postroom.errors import SettingsError
 from postroom.stores.connecting import as_connection_error
@@ -120,7 +119,7 @@ class Connector:
 
     async def _inspect(self, host: _Host, arguments: Mapping[str, Any]) -> tuple[Any, bool]:
         """Return a connection to the host, and whether it can write."""
-        async with timeout_after(self._timeout):
+        async with asyncio.timeout(self._timeout):
             connection = await self._attempt([host], arguments)
             try:
                 return connection, await is_writable(connection)

@@ -9,7 +9,7 @@ from datetime import timedelta
 from typing import Any
 
 from postroom._internal.redact import redacted
-from postroom._internal.tasks import discard_error, timeout_after, to_its_end
+from postroom._internal.tasks import discard_error, to_its_end
 from postroom.connections.outages import too_many_connections
 from postroom.errors import SchemaMismatch, StoreError, StoreUnavailable
 from postroom.stores.connecting import as_connection_error
@@ -126,7 +126,7 @@ class Database:
         if pool is None:
             return
         with suppress(*CLIENT_ERRORS):
-            async with timeout_after(self.timeouts.statement.total_seconds()):
+            async with asyncio.timeout(self.timeouts.statement.total_seconds()):
                 await pool.close()
 
     async def connect(self) -> Any:

@@ -25,7 +25,7 @@ from typing import Any
 from asyncpg import PostgresError
 
 from postroom._internal.clock import aligned
-from postroom._internal.tasks import timeout_after, wait_at_most
+from postroom._internal.tasks import wait_at_most
 from postroom.abilities.finding_work import WaitResult
 from postroom.errors import StoreUnavailable
 from postroom.stores.postgresql.database import Database
@@ -236,7 +236,7 @@ class Listener:
         sql = self._database.sql
         tx = Transaction(self._connection, sql, None, REPLY_TIMEOUT, self._prepared)
         try:
-            async with timeout_after(REPLY_TIMEOUT):
+            async with asyncio.timeout(REPLY_TIMEOUT):
                 rows = await tx.rows("sleep", length=FLAG_MICROS)
         except CLIENT_ERRORS as error:
             self._note_failure(error)

@@ -9,7 +9,6 @@ from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from typing import Any
 
-from postroom._internal.tasks import timeout_after
 from postroom.connections.outages import too_many_connections
 from postroom.stores.connecting import AT_LIMIT, Slots
 
@@ -46,7 +45,7 @@ class Pool:
     async def acquire(self, timeout: float) -> Any:
         """Return a connection; if the server allows no more, wait for one of the pool's."""
         try:
-            async with timeout_after(timeout):
+            async with asyncio.timeout(timeout):
                 connection = await self._acquire()
         except TimeoutError:
             if self._slots.is_reduced:
@@ -100,7 +99,7 @@ class Pool:
             self._waited = 0.0
             self._counting_until = began + 1
         with suppress(TimeoutError):
-            async with timeout_after(_GROW_AFTER - self._waited):
+            async with asyncio.timeout(_GROW_AFTER - self._waited):
                 while self._busy and not self._idle:
                     self._released.clear()
                     await self._released.wait()

@@ -11,7 +11,6 @@ from typing import Any
 
 from asyncpg import InsufficientPrivilegeError
 
-from postroom._internal.tasks import timeout_after
 from postroom.connections.sqlstates import sqlstate
 from postroom.errors import StoreError
 from postroom.stores.postgresql import own_session
@@ -82,7 +81,7 @@ class ReadConnection:
         if not self.lock.locked():
             return await self.lock.acquire()
         try:
-            async with timeout_after(_LOCK_TIMEOUT):
+            async with asyncio.timeout(_LOCK_TIMEOUT):
                 return await self.lock.acquire()
         except TimeoutError:
             return False
@@ -114,7 +113,7 @@ class ReadConnection:
 
     async def _open(self) -> None:
         with suppress(StoreError, *CLIENT_ERRORS):
-            async with timeout_after(_OPEN_TIMEOUT):
+            async with asyncio.timeout(_OPEN_TIMEOUT):
                 await self._prepare(await self._database.connect_initialized())
 
     async def _prepare(self, connection: Any) -> None:

@@ -16,7 +16,6 @@ from collections.abc import AsyncIterator, Callable, Mapping
 from contextlib import asynccontextmanager, nullcontext
 from typing import Any
 
-from postroom._internal.tasks import timeout_after
 from postroom.errors import StoreUnavailable
 from postroom.stores.passwords import Password
 from postroom.stores.postgresql.connector import Connector
@@ -73,7 +72,7 @@ class SharedPool(Database):
         """Wait for a free connection for longer than the pool itself would."""
         free = self._free
         try:
-            async with timeout_after(2 * self.timeouts.statement.total_seconds()):
+            async with asyncio.timeout(2 * self.timeouts.statement.total_seconds()):
                 await free.acquire()
         except TimeoutError as error:
             raise StoreUnavailable(

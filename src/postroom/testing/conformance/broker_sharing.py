@@ -5,7 +5,6 @@ from datetime import timedelta
 
 import pytest
 
-from postroom._internal.tasks import timeout_after
 from postroom.broker import Delivery
 from postroom.testing.conformance.broker_stage import (
     RECEIVE_TIMEOUT,
@@ -82,7 +81,7 @@ class GroupTests(BrokerHooks):
             stage.subscribe(prefetch=2, by=clients[0]) as one,
             stage.subscribe(prefetch=2, by=clients[1]) as two,
             stage.subscribe(prefetch=2, by=clients[2]) as three,
-            timeout_after(15),
+            asyncio.timeout(15),
         ):
             tasks = [asyncio.create_task(consume(deliveries)) for deliveries in (one, two, three)]
             await complete.wait()

@@ -10,7 +10,6 @@ from uuid import uuid4
 import pytest
 import pytest_asyncio
 
-from postroom._internal.tasks import timeout_after
 from postroom.broker import Broker, BrokerFeatures, Delivery, Keeper
 from postroom.errors import BrokerError, RefusedForGood
 from postroom.message import Message
@@ -196,7 +195,7 @@ class Stage:
 
 async def receive(deliveries: Deliveries) -> Delivery:
     """Return the next delivery; fail if none arrives in time."""
-    async with timeout_after(RECEIVE_TIMEOUT):
+    async with asyncio.timeout(RECEIVE_TIMEOUT):
         return await anext(deliveries)
 
 

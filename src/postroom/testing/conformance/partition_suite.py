@@ -18,7 +18,6 @@ from uuid import uuid4
 
 import pytest
 
-from postroom._internal.tasks import timeout_after
 from postroom.broker import Broker, Builder, Delivery, Keeper
 from postroom.errors import BrokerUnavailable, DeliveryLost, SettingsError
 from postroom.lane import lane_of
@@ -370,7 +369,7 @@ async def _settled(
     stage: Stage, members: Sequence[set[str]], shares: Sequence[int]
 ) -> Mapping[str, int]:
     """Send to all partitions until the members have these shares; return each key's member."""
-    async with timeout_after(RECEIVE_TIMEOUT):
+    async with asyncio.timeout(RECEIVE_TIMEOUT):
         while True:
             probes = [replace(one, id=uuid4().hex) for one in _series(stage, [0])]
             await stage.publish(*probes)

@@ -3,7 +3,6 @@
 import asyncio
 from dataclasses import replace
 
-from postroom._internal.tasks import timeout_after
 from postroom.message import State
 from postroom.store import inbox_route
 from postroom.web.demo.consumers import BILLING_ATTEMPTS
@@ -29,7 +28,7 @@ async def create_history(shop: Shop) -> None:
     for number in _UNKNOWN_CURRENCY:
         orders[number] = replace(orders[number], country="CH", currency="CHF")
     await shop.place(*orders.values())
-    async with timeout_after(_DEADLINE):
+    async with asyncio.timeout(_DEADLINE):
         while not await _is_settled(shop):  # noqa: ASYNC110 - only the databases know
             await asyncio.sleep(0.02)
 

@@ -1,16 +1,11 @@
 import asyncio
 
-import django
 from celery import Celery
 from django.db import connection
+from django.tasks import task
 
 from postroom import RetryAfter
 from shop.models import Invoice
-
-if django.VERSION < (6,):
-    from django_tasks import task
-else:
-    from django.tasks import task
 
 celery = Celery(broker="memory://", task_cls="postroom.integrations.django.celery:OutboxTask")
 calls = []

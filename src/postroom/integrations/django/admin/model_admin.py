@@ -4,8 +4,8 @@ from collections.abc import Callable
 from dataclasses import replace
 from typing import TYPE_CHECKING, Any
 
-import django
 from django.contrib import admin, messages
+from django.contrib.admin import ActionLocation
 from django.contrib.admin.helpers import ACTION_CHECKBOX_NAME
 from django.contrib.admin.utils import unquote
 from django.contrib.admin.views.main import PAGE_VAR
@@ -100,10 +100,11 @@ class DeadLetterAdmin(Columns, _ModelAdmin):
         """Return False: discarding has its own permission and confirmation."""
         return False
 
-    def get_actions(self, request: HttpRequest, action_location: Any = None) -> dict[str, Any]:
+    def get_actions(
+        self, request: HttpRequest, action_location: ActionLocation = ActionLocation.CHANGE_LIST
+    ) -> dict[str, Any]:
         """Leave out the site's own actions, which would get an empty queryset."""
-        location = [] if action_location is None else [action_location]  # Django 6.1 passes it
-        actions = super().get_actions(request, *location)
+        actions = super().get_actions(request, action_location)
         return {name: action for name, action in actions.items() if name in _DONE}
 
     # Pages
@@ -356,7 +357,6 @@ class DeadLetterAdmin(Columns, _ModelAdmin):
         context = {
             **self.admin_site.each_context(request),
             "opts": self.opts,
-            "breadcrumb_list": django.VERSION >= (6, 1),
             "subtitle": f"Outbox {outbox.name}" if len(outbox.names) > 1 else None,
         }
         return TemplateResponse(request, f"admin/postroom/deadletter/{template}", context | values)
