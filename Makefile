@@ -149,7 +149,7 @@ rest: ## Run the tests of `make check` that the last `make test` has not passed
 	@$(MAKE) --no-print-directory --jobs 2 $(DEV) servers
 	@$(MAKE) --no-print-directory --jobs 2 $(BUILT) $(PARSER)
 	@mkdir -p $(PASSED) && cd $(PASSED) && touch core && cp core unit && cp core crash
-	@AFTER_CORE=1 CRASH_WORKERS=0 BESIDE=crash $(SERVERS) .ci/steps collect unit
+	@AFTER_CORE=1 CRASH_WORKERS=0 BESIDE="crash newest" $(SERVERS) .ci/steps collect unit
 
 soak: $(DEV) servers $(BUILT) $(PARSER) $(PLACES) ## Run the long and random tests; ONLY=kafka selects, RESUME=1 continues
 	@if [ -n "$(filter $(MATRIX_PARTS),$(ONLY))" ]; then echo "Run: make matrix ONLY=$(ONLY)" >&2; exit 2; fi

@@ -8,6 +8,7 @@ import sys
 from graphlib import TopologicalSorter
 from importlib import import_module
 from pathlib import Path
+from pkgutil import resolve_name
 from typing import get_type_hints
 
 import grimp
@@ -112,6 +113,36 @@ def test_the_annotations_of_public_methods_can_be_evaluated(cls):
     for name, method in inspect.getmembers(cls, inspect.isroutine):
         if name == "__init__" or not name.startswith("_"):
             get_type_hints(method)
+
+
+def test_each_name_of_the_reference_has_a_signature():
+    """`inspect.signature` evaluates the annotations, and so fails on a name for type checkers."""
+    pages = "".join(page.read_text("utf-8") for page in SOURCE.parents[1].glob("docs/**/*.md"))
+    names = re.findall(r"(?m)^::: (postroom(?!\.integrations\.django)\S+)", pages)
+    functions = [
+        member
+        for thing in map(resolve_name, names)
+        for name, member in [("", thing), *vars(thing).items()]
+        if inspect.isfunction(member) and (name == "__init__" or not name.startswith("_"))
+    ]
+
+    assert len([inspect.signature(function) for function in functions]) > 100
+
+
+@pytest.mark.parametrize(
+    ("library", "module", "extra"),
+    [
+        ("sqlalchemy", "postroom.sessions.database", "sqlalchemy"),
+        ("django", "postroom.integrations.django", "django"),
+        ("redis", "postroom.brokers.redis", "redis"),
+        ("pymssql", "postroom.stores.mssql.store", "mssql"),
+    ],
+)
+def test_an_old_library_is_refused_with_its_extra(library, module, extra):
+    script = f"import {library}; {library}.__version__ = '2.0.1'; import {module}"
+
+    with pytest.raises(AssertionError, match=f"2.0.1 is installed: install the extra `{extra}`"):
+        modules_after(script)
 
 
 def test_the_import_is_light() -> None:

@@ -22,7 +22,7 @@ from contextvars import ContextVar
 from itertools import count
 from typing import Any, Protocol, runtime_checkable
 
-from postroom._internal.combinations import warn_once
+from postroom._internal.logs import warn_once
 from postroom.errors import PutRefused
 from postroom.message import Message, made_at, new_id_text
 from postroom.statement import Statement

@@ -1,11 +1,11 @@
 """Dispatch events to observers."""
 
-import logging
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import contextmanager
 from functools import cache
 from types import CoroutineType
 
+from postroom._internal.logs import get_logger
 from postroom._internal.sensitive_errors import is_sensitive_error, without_frames
 from postroom.events import Event, Observer
 from postroom.message import is_sensitive
@@ -164,4 +164,4 @@ class _Naming:
         return False
 
 
-_log = logging.getLogger("postroom.observers")
+_log = get_logger("postroom.observers")

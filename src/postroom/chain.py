@@ -10,13 +10,13 @@ setting. Where a message could belong to two chains, it gets the value of neithe
 
 import re
 import sys
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextlib import AbstractContextManager, contextmanager, nullcontext
 from contextvars import ContextVar
 from functools import wraps
 
 from postroom._derived_ids import MOVED_FROM, REPROCESS, DerivedIds, current_ids
-from postroom._internal.combinations import warn_once
+from postroom._internal.logs import SentryEvent, add_sentry_processor, omit_variables, warn_once
 from postroom._printable import printable
 from postroom.errors import InvalidMessage
 from postroom.message import REPLAY, Message, is_sensitive
@@ -71,7 +71,7 @@ current_block = ContextVar[Block | None]("postroom_chain_headers", default=None)
 ended_blocks = ContextVar[Mapping[str, int] | None]("postroom_ended_blocks", default=None)
 """By header: how many blocks that changed it have ended in this context."""
 _cause: ContextVar[Message | None] = ContextVar("postroom_cause", default=None)
-in_sensitive_batch = ContextVar("postroom_in_sensitive_batch", default=False)
+_in_sensitive_batch = ContextVar("postroom_in_sensitive_batch", default=False)
 """Whether the current transaction handles a batch that has a sensitive message."""
 
 
@@ -268,6 +268,7 @@ class _Cause:
         return with_cause
 
     def __enter__(self) -> None:
+        add_sentry_processor(_hide_sensitive_variables)
         self._token = _cause.set(self._message)
         self._ids_token = current_ids.set(self._ids)
 
@@ -349,7 +350,19 @@ def type_of_cause() -> str | None:
 def handles_sensitive() -> bool:
     """Return whether the message being handled, or one of its batch, is sensitive."""
     cause = _cause.get()
-    return in_sensitive_batch.get() or (cause is not None and is_sensitive(cause))
+    return _in_sensitive_batch.get() or (cause is not None and is_sensitive(cause))
+
+
+def start_batch(messages: Iterable[Message]) -> None:
+    """Record the messages of the batch that the current context handles from now on."""
+    add_sentry_processor(_hide_sensitive_variables)
+    _in_sensitive_batch.set(any(map(is_sensitive, messages)))
+
+
+def _hide_sensitive_variables(event: SentryEvent, _hint: object) -> SentryEvent:
+    if handles_sensitive():
+        omit_variables(event)
+    return event
 
 
 def trace_of_cause() -> TraceHeaders | None:

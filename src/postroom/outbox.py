@@ -1,6 +1,5 @@
 """The outbox: write messages as rows in the caller's transaction."""
 
-import logging
 import sys
 from collections import defaultdict
 from collections.abc import Awaitable, Callable, Generator, Sequence
@@ -19,7 +18,7 @@ from postroom._derived_ids import (
     warn_if_random,
 )
 from postroom._internal.arguments import check_arguments
-from postroom._internal.combinations import warn_once
+from postroom._internal.logs import get_logger, warn_once
 from postroom.abilities.external import Replicating, check_message, unsupported
 from postroom.broker import check_broker_fields
 from postroom.chain import chained, headers_size, type_of_cause
@@ -56,7 +55,7 @@ from postroom.tracing import tracer
 if TYPE_CHECKING:
     from postroom.abilities.debouncing import Debounces
 
-_log = logging.getLogger(__name__)
+_log = get_logger(__name__)
 _puts: dict[str | None, int] = defaultdict(int)
 """The puts of this process, by the name of their outbox."""
 _UNCHANGED = nullcontext()

@@ -7,7 +7,7 @@ from typing import Literal
 
 from postroom._cloudevents import is_source
 from postroom._internal.arguments import check_arguments, check_fields
-from postroom._internal.combinations import warn_once
+from postroom._internal.logs import warn_once
 from postroom._internal.patterns import check_globs, matches_glob
 from postroom.broker import Destination, DestinationWriter
 from postroom.errors import SettingsError

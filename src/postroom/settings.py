@@ -1,7 +1,6 @@
 """Settings: one frozen object, read once from `postroom.toml` and the environment."""
 
 import difflib
-import logging
 import os
 import re
 from collections.abc import Collection, Mapping, Sequence
@@ -16,6 +15,7 @@ from postroom._internal.arguments import check_fields
 from postroom._internal.clock import check_span
 from postroom._internal.durations import DEFAULT_LIMIT, Duration, convert_durations
 from postroom._internal.endpoint import Endpoint
+from postroom._internal.logs import get_logger
 from postroom._internal.redact import redacted
 from postroom._internal.settings_reader import (
     COUNT,
@@ -565,4 +565,4 @@ def _check_misnamed_urls(
                 problem = f"{name}: unknown variable; did you mean {meant}?"
                 if key not in given:
                     raise SettingsError(problem)
-                logging.getLogger("postroom").warning(problem)
+                get_logger("postroom").warning(problem)

@@ -14,7 +14,7 @@ import pytest
 from pydantic.alias_generators import to_camel
 
 from postroom import Codec, Message, message, upcast
-from postroom._internal.combinations import warn_once
+from postroom._internal.logs import warn_once
 from postroom.codecs import decode, encode
 from postroom.codecs.decoding import Body
 from postroom.errors import Undecodable, UnknownType

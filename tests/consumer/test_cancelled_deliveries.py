@@ -7,7 +7,7 @@ from datetime import timedelta
 import pytest
 
 from postroom import Outbox, Postroom, Query, Settings, events
-from postroom._internal.combinations import warn_once
+from postroom._internal.logs import warn_once
 from postroom.operations import Operations, Selection
 from tests.consumer.conftest import OrderPlaced
 from tests.consumer.postgresql import SERVERS, postgresql_billing

@@ -21,7 +21,7 @@ from sqlalchemy.orm import (
 )
 from sqlalchemy.orm.exc import DetachedInstanceError
 
-from postroom._internal.combinations import warn_once
+from postroom._internal.logs import warn_once
 from postroom.sessions import expiry
 from postroom.sessions.uncommitted import UsedSessions
 

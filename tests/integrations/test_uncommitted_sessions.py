@@ -12,7 +12,7 @@ from sqlalchemy.orm import Session, scoped_session, sessionmaker
 from sqlalchemy.util import greenlet_spawn
 
 from postroom import Postroom
-from postroom._internal.combinations import warn_once
+from postroom._internal.logs import warn_once
 from postroom.connections.commit_guard import guard_transaction
 from postroom.connections.idle import handler_pools
 from postroom.connections.sqlalchemy import begin_immediately

@@ -13,7 +13,7 @@ from sqlalchemy.orm import Session, scoped_session, sessionmaker
 from sqlalchemy.util import greenlet_spawn
 
 from postroom import Message
-from postroom._internal.combinations import warn_once
+from postroom._internal.logs import warn_once
 from postroom.chain import caused_by
 from postroom.connections.await_check import AwaitCheck
 from postroom.sessions.handler_scope import call_sessions

@@ -34,11 +34,12 @@ __all__ = ["traces"]
 # `token`, so these tests use `code`.
 CODE = "zq7marker".upper()
 ON_DJANGO = """
-import asyncio, json, django, sentry_sdk
+import asyncio, json, logging, django, sentry_sdk
 from django.conf import settings
 from django.db import connection, transaction
 from postroom import Postroom
 from postroom.connections import django_transactions
+from sentry_sdk.integrations.logging import LoggingIntegration
 
 class Printing(sentry_sdk.transport.Transport):
     def capture_envelope(self, envelope):
@@ -47,7 +48,10 @@ class Printing(sentry_sdk.transport.Transport):
 database = {"ENGINE": "django.db.backends.sqlite3", "NAME": "shop.db"}
 settings.configure(DATABASES={"default": database})
 django.setup()
-sentry_sdk.init(transport=Printing(), release="1", auto_enabling_integrations=False)
+sentry_sdk.init(
+    transport=Printing(), release="1", auto_enabling_integrations=False,
+    integrations=[LoggingIntegration(level=None, event_level=logging.ERROR)],
+)
 app = Postroom.from_url("sqlite:///shop.db")
 secret = input()
 hooks_run = []

@@ -10,7 +10,7 @@ from types import SimpleNamespace
 import pytest
 
 from postroom import Postroom, Query
-from postroom._internal.combinations import warn_once
+from postroom._internal.logs import warn_once
 from postroom._observers import Observers
 from postroom.consumer.scheduler import Scheduler
 from postroom.errors import SettingsError, UnknownType

@@ -11,7 +11,7 @@ import pytest
 from asgiref.sync import async_to_sync
 from fastapi.concurrency import run_in_threadpool
 
-from postroom._internal.combinations import warn_once
+from postroom._internal.logs import warn_once
 from postroom.consumer.attempts import stopping
 from postroom.operations import Operations
 from tests.support.running_tasks import defer, drained

@@ -6,7 +6,6 @@ loads the rest. `relays.Relay` and `checks.Finding` load on first use, also in `
 # ruff: noqa: PLC0415
 
 import asyncio
-import logging
 from collections.abc import AsyncIterator, Coroutine, Iterable, Mapping, Sequence
 from contextlib import AbstractContextManager, asynccontextmanager
 from datetime import datetime
@@ -19,6 +18,7 @@ from weakref import WeakSet
 from postroom import relay as relays
 from postroom._internal.arguments import check_arguments
 from postroom._internal.lazy import delaying_forks
+from postroom._internal.logs import get_logger
 from postroom._internal.tasks import in_background, unless_stopped
 from postroom.broker import Broker
 from postroom.codecs.encoding import PutOptions
@@ -51,7 +51,7 @@ if TYPE_CHECKING:
 
 applications: WeakSet[Any] = WeakSet()
 """Each `Postroom` and `Outboxes`, so that a command can find the application of a consumer."""
-_log = logging.getLogger("postroom")
+_log = get_logger("postroom")
 
 
 class _Resource[T]:

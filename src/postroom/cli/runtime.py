@@ -28,6 +28,7 @@ from typing import Annotated
 import typer
 
 from postroom._internal.clock import aligned
+from postroom._internal.logs import get_logger
 from postroom._internal.settings_reader import suggestion
 from postroom._internal.tasks import in_background, unless_stopped
 from postroom.app import Postroom
@@ -317,7 +318,7 @@ def logging_to_stderr(settings: Settings) -> Iterator[LogObserver]:
 
     Each line appears once, however the application configures logging, even during the block.
     """
-    logger = logging.getLogger("postroom")
+    logger = get_logger("postroom")
     log_handler = handler(sys.stderr, style=settings.log.format)
 
     def is_foreign(record: logging.LogRecord) -> bool:

@@ -12,7 +12,6 @@ SIGUSR1 and SIGUSR2 if the import has installed a handler for them.
 """
 
 import asyncio
-import logging
 import math
 import os
 import signal
@@ -26,6 +25,7 @@ from importlib.util import find_spec
 from pathlib import Path
 from tempfile import TemporaryDirectory
 
+from postroom._internal.logs import get_logger
 from postroom._internal.tasks import task_group, unless_stopped, wait_at_most
 from postroom.cli.exit_codes import CommandFailed, Exit, InvalidUsage
 from postroom.cli.worker_process import Launcher, Process, WorkerProcess
@@ -41,7 +41,7 @@ from postroom.outboxes.outboxes import sample_of
 from postroom.process.replacement import SHUTDOWN, replacement_reason
 from postroom.retry import Backoff
 
-_LOG = logging.getLogger("postroom.supervisor")
+_LOG = get_logger("postroom.supervisor")
 _METRICS_DIRECTORY = "PROMETHEUS_MULTIPROC_DIR"
 _RESTART = Backoff(initial=timedelta(seconds=0.25), maximum=timedelta(seconds=30))
 _EXPORT_INTERVAL = 5.0

@@ -1,7 +1,6 @@
 """Replace a worker process after a number of messages, or above a size in memory."""
 
 import asyncio
-import logging
 import os
 import sys
 import time
@@ -12,7 +11,7 @@ from pathlib import Path
 from typing import Self
 
 from postroom import events
-from postroom._internal.combinations import warn_once
+from postroom._internal.logs import get_logger, warn_once
 from postroom._internal.settings_reader import size
 from postroom.cli import windows
 from postroom.cli.exit_codes import InvalidUsage
@@ -20,7 +19,7 @@ from postroom.cli.worker_process import Launcher, Parent
 from postroom.consumer.attempts.running import should_postpone_replacement
 from postroom.process.replacement import request_replacement
 
-_LOG = logging.getLogger("postroom")
+_LOG = get_logger("postroom")
 _ATTEMPT_ENDS = (events.Committed, events.HandlerFailed, events.DeadLettered)
 _MEASURE_DELAY = 0.1
 """Seconds from the end of an attempt to the measurement, in which its memory is freed."""

@@ -18,7 +18,7 @@ from typing import Any
 import msgspec
 from msgspec import inspect as types
 
-from postroom._internal.combinations import warn_once
+from postroom._internal.logs import warn_once
 from postroom._printable import printable
 from postroom.codecs.errors import JSON_ERRORS
 from postroom.codecs.foreign import ROUNDS_UP, field_types

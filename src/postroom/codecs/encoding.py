@@ -11,9 +11,9 @@ from typing import Any, TypedDict, Unpack
 from uuid import UUID
 
 from postroom._derived_ids import BatchIds, DerivedIds
-from postroom._internal.combinations import warn_once
 from postroom._internal.durations import Duration
 from postroom._internal.fast_init import draft_of
+from postroom._internal.logs import warn_once
 from postroom.chain import without_reserved_labels
 from postroom.codecs.revisions import REVISION
 from postroom.codecs.roundtrip import payload_of

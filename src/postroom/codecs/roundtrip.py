@@ -11,7 +11,7 @@ from uuid import UUID
 
 import msgspec
 
-from postroom._internal.combinations import warn_once
+from postroom._internal.logs import warn_once
 from postroom.codecs.errors import JSON_ERRORS
 from postroom.codecs.serializers import (
     field_names,

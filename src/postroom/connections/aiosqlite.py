@@ -1,5 +1,7 @@
 """Run statements and open transactions on aiosqlite connections."""
 
+from __future__ import annotations
+
 import asyncio
 from collections.abc import AsyncIterator, Callable
 from contextlib import AbstractAsyncContextManager, asynccontextmanager

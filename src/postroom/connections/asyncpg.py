@@ -4,6 +4,8 @@ After each transaction, the pool resets the connection's settings, advisory lock
 cursors. Temporary tables and SET ROLE survive the reset.
 """
 
+from __future__ import annotations
+
 import asyncio
 from collections.abc import Awaitable, Callable, Generator, Iterator
 from contextlib import AbstractAsyncContextManager, contextmanager, suppress

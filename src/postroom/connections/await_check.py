@@ -5,7 +5,6 @@ and SQLAlchemy's commit fails; other clients have no hook for that.
 """
 
 import asyncio
-import logging
 import sys
 import threading
 from collections.abc import Callable, Coroutine, Iterable
@@ -15,9 +14,10 @@ from functools import lru_cache, update_wrapper
 from types import FunctionType, MethodType
 from typing import Any, NamedTuple, Self, cast
 
+from postroom._internal.logs import get_logger
 from postroom.connections.detect import unwrapped
 
-_log = logging.getLogger("postroom.outbox")
+_log = get_logger("postroom.outbox")
 _current = ContextVar["AwaitCheck | None"]("postroom_await_check", default=None)
 _NOT_AWAITED = "%s() at %s:%d was never awaited and wrote nothing; add `await`"
 _NOT_AWAITED_BEFORE_COMMIT = (

@@ -3,13 +3,13 @@
 Django is imported on first use, so that this module can be imported without it.
 """
 
-import logging
 import sys
 from collections.abc import Callable, Iterator
 from contextlib import AbstractContextManager, contextmanager, nullcontext
 from functools import partial
 from typing import Any
 
+from postroom._internal.logs import get_logger
 from postroom._internal.sensitive_errors import hide_text
 from postroom.chain import handles_sensitive
 from postroom.connections import mysql, mysql_errors, psycopg, psycopg2
@@ -34,7 +34,7 @@ from postroom.statement import Row, Statement
 VENDORS = ("sqlite", "postgresql", "mysql")
 """The supported values of a connection's `vendor`, which are also the names of their stores."""
 
-_log = logging.getLogger("postroom.consumer")
+_log = get_logger("postroom.consumer")
 _NOT_BEGUN = (
     "the Django connection {alias!r} is not in an atomic block, so the message would be committed "
     "alone; use `{opening}` around the business writes and the put (in async code, move the block "

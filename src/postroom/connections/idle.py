@@ -4,15 +4,16 @@ This covers the application's engine and the engine of each consumer's `begin`. 
 open on other engines, and on SQLite.
 """
 
-import logging
 import math
 import time
 from collections.abc import Awaitable, Callable
 from typing import Any, NamedTuple
 from weakref import WeakKeyDictionary
 
+from postroom._internal.logs import get_logger
+
 IDLE_SECONDS = 3.0
-_log = logging.getLogger("postroom.connections")
+_log = get_logger("postroom.connections")
 
 
 class PoolKind(NamedTuple):

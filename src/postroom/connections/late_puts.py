@@ -15,7 +15,6 @@ missed until the first put on one of them.
 
 import asyncio
 import inspect
-import logging
 import sys
 from collections.abc import Iterable, Iterator, Sequence
 from contextlib import contextmanager, suppress
@@ -30,13 +29,14 @@ from sqlalchemy import Connection, Engine, event
 from sqlalchemy.orm import Session, SessionTransaction
 from sqlalchemy.util.concurrency import await_only, in_greenlet
 
+from postroom._internal.logs import get_logger
 from postroom.connections.await_check import is_sqlalchemy
 from postroom.connections.captures import Capture, LatePut, captures
 from postroom.connections.detect import unwrapped
 from postroom.connections.sqlalchemy_sessions import INTERNAL, connections_of, sync_target
 from postroom.message import Message
 
-_log = logging.getLogger("postroom.outbox")
+_log = get_logger("postroom.outbox")
 _WATCH = "_postroom_late_puts"
 _COMMIT = "_postroom_commit"
 """Of a session that has committed, and has written nothing since."""

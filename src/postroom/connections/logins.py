@@ -75,7 +75,7 @@ _pool_log = _PoolLog()
 
 def explain_timeout(reason: str) -> str:
     """Add why a pool of psycopg has lately failed to connect. The first call starts watching."""
-    logging.getLogger("psycopg.pool").addFilter(_pool_log)
+    logging.getLogger("psycopg.pool").addFilter(_pool_log)  # noqa: TID251
     if time.monotonic() >= _pool_log.rejected_until:
         return reason
     if _pool_log.reason == DATABASE_REFUSED:

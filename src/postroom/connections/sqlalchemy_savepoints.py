@@ -14,7 +14,6 @@ attempt is retried.
 """
 # ruff: noqa: SLF001
 
-import logging
 from collections.abc import AsyncIterator, Callable, Iterator
 from contextlib import asynccontextmanager, contextmanager, suppress
 from functools import partial
@@ -24,6 +23,7 @@ from sqlalchemy import Connection, Engine, event
 from sqlalchemy.orm import Session, SessionTransaction
 from sqlalchemy.util import greenlet_spawn
 
+from postroom._internal.logs import get_logger
 from postroom.connections.commit_guard import ENDED
 from postroom.connections.late_puts import ignore_last_commit, watching_savepoints
 from postroom.connections.sqlalchemy import begin_on_sqlite, begin_writing_on_sqlite
@@ -34,7 +34,7 @@ from postroom.connections.sqlalchemy_sessions import (
 )
 from postroom.errors import NoTransaction
 
-_log = logging.getLogger("postroom.outbox")
+_log = get_logger("postroom.outbox")
 
 
 def unsuitable(connection: object) -> str | None:

@@ -3,7 +3,6 @@
 A session opens one connection for each engine that it uses, and commits them one after the other.
 """
 
-import logging
 import re
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
@@ -18,6 +17,7 @@ from sqlalchemy.exc import UnboundExecutionError
 from sqlalchemy.orm import Session, SessionTransaction
 from sqlalchemy.util import greenlet_spawn
 
+from postroom._internal.logs import get_logger
 from postroom.connections.detect import require_release
 from postroom.errors import PutRefused
 
@@ -26,7 +26,7 @@ require_release("SQLAlchemy", sqlalchemy.__version__, (2, 1), "sqlalchemy")
 INTERNAL = "postroom_statement"
 """The execution option that marks Postroom's own statements."""
 
-_log = logging.getLogger("postroom.connections.sessions")
+_log = get_logger("postroom.connections.sessions")
 _FIRST = itemgetter(0)
 _WRITE = update(table("postroom_outbox"))
 _OWN_TABLES = ("outbox", "inbox", "unique", "debounce", "version", "start", "lane")

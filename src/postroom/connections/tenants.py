@@ -1,6 +1,5 @@
 """Detect a put for one outbox on a connection of another, without a query to the server."""
 
-import logging
 import os
 import sqlite3
 import traceback
@@ -10,9 +9,10 @@ from typing import Any, NamedTuple
 from urllib.parse import parse_qs, unquote, urlsplit
 from weakref import WeakKeyDictionary
 
+from postroom._internal.logs import get_logger
 from postroom.connections.detect import client_name, unwrapped
 
-_log = logging.getLogger("postroom.outbox")
+_log = get_logger("postroom.outbox")
 
 
 class Scope(NamedTuple):

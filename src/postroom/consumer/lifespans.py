@@ -2,7 +2,6 @@
 
 import asyncio
 import inspect
-import logging
 import sys
 import threading
 from collections.abc import AsyncIterator, Callable, Iterator, Sequence
@@ -19,6 +18,7 @@ from contextlib import (
 from contextvars import copy_context
 from typing import Any, overload
 
+from postroom._internal.logs import get_logger
 from postroom._internal.tasks import to_its_end, unless_stopped
 from postroom.connections.redaction import redact_error
 from postroom.consumer.failures import reason_of
@@ -29,7 +29,7 @@ from postroom.process.replacement import request_replacement
 
 _Lifespan = Callable[[], Any]
 
-_LOG = logging.getLogger("postroom")
+_LOG = get_logger("postroom")
 _FORM = "write a function without parameters that has one `yield`, where the consumers run"
 _lifespans: list[_Lifespan] = []
 _runs: dict[asyncio.AbstractEventLoop, _Run] = {}

@@ -8,8 +8,8 @@ from typing import Any, Literal, Self, TypedDict, Unpack, overload
 
 from postroom._internal.arguments import check_fields
 from postroom._internal.clock import Clock, SystemClock, check_span
-from postroom._internal.combinations import warn_once
 from postroom._internal.durations import Duration, convert_durations
+from postroom._internal.logs import warn_once
 from postroom.broker import Source
 from postroom.connections.protocols import BEGIN_HINT
 from postroom.consumer.decorators import (

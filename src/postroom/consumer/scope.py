@@ -4,12 +4,12 @@ After the handler has returned, `context.put` raises NoTransaction. Reading `con
 then logs a warning, or raises that error if another message is using the connection.
 """
 
-import logging
 from collections.abc import Awaitable, Callable
 from contextlib import AbstractContextManager, nullcontext
 from typing import Any, Protocol
 
 from postroom._derived_ids import DerivedIds, connections_in_use
+from postroom._internal.logs import get_logger
 from postroom.chain import caused_by
 from postroom.connections import AsyncConnection, SyncConnection
 from postroom.connections.await_check import AwaitCheck, running_task_or_thread
@@ -18,7 +18,7 @@ from postroom.errors import NoTransaction
 from postroom.message import Message
 from postroom.outbox import Outbox, SyncOutbox
 
-_log = logging.getLogger(__name__)
+_log = get_logger(__name__)
 _ENDED = (
     "this context's handler has returned, so its transaction has ended; finish the work before the "
     "handler returns (deliver_at delays a message), or open a new transaction"

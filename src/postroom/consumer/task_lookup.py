@@ -18,7 +18,7 @@ caller has several with that name, it runs the one from the call's module, and o
 import re
 from collections.abc import Collection, Iterable
 
-from postroom._internal.combinations import warn_once
+from postroom._internal.logs import warn_once
 from postroom._printable import printable
 from postroom.abilities.tasks import TICK
 from postroom.consumer.task_rules import HOOK_SUFFIX, MODULE, TaskRules

@@ -1,6 +1,5 @@
 """Create and upgrade Postroom's tables in Alembic revisions, and hide them from autogenerate."""
 
-import logging
 import re
 from collections.abc import Callable, Iterable, Sequence
 from contextlib import nullcontext, suppress
@@ -11,13 +10,14 @@ from alembic import context, op
 from alembic.runtime.migration import MigrationContext
 from sqlalchemy import text
 
+from postroom._internal.logs import get_logger
 from postroom.errors import SettingsError
 from postroom.stores.ddl import Fetch, Step, Tables, table_names, tables_for
 from postroom.stores.postgresql.names import Names, migrations
 
 __all__ = ["drop_tables", "ignore_tables", "upgrade_tables"]
 
-_log = logging.getLogger(__name__)
+_log = get_logger(__name__)
 
 _SCHEMA = text(
     "select coalesce((select nspname from pg_class join pg_namespace as n on n.oid = relnamespace"

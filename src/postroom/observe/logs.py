@@ -12,6 +12,7 @@ from threading import Lock
 from typing import Literal, TextIO
 
 from postroom import events
+from postroom._internal.logs import get_logger, without_stacks
 from postroom._internal.redact import redacted
 from postroom._internal.skips import TypeLabels
 from postroom._observers import has_sensitive_message
@@ -146,7 +147,7 @@ class LogObserver:
         elapsed: Callable[[], float] = time.monotonic,
     ) -> None:
         """Write to the given logger, or to the one named `postroom`."""
-        self._logger = logger or logging.getLogger("postroom")
+        self._logger = get_logger("postroom") if logger is None else without_stacks(logger)
         self._window = window.total_seconds()
         self._burst = burst
         self._elapsed = elapsed

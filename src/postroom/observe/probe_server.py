@@ -2,13 +2,15 @@
 
 import asyncio
 import json
-import logging
 from collections.abc import AsyncIterator, Awaitable, Callable, Mapping
 from contextlib import asynccontextmanager, suppress
 from http import HTTPStatus
 from typing import NamedTuple
 
+from postroom._internal.logs import get_logger
 from postroom.errors import SettingsError
+
+_log = get_logger(__name__)
 
 
 class Response(NamedTuple):
@@ -94,7 +96,7 @@ async def _respond(request: bytes, routes: Routes) -> bytes:
         try:
             response = await routes[path]()
         except Exception:  # the application's own collectors run in /metrics
-            logging.getLogger(__name__).exception("%s failed", path)
+            _log.exception("%s failed", path)
             response = json_response(HTTPStatus.INTERNAL_SERVER_ERROR, {"error": "see the log"})
     status = HTTPStatus(response.status)
     head = (

@@ -1,6 +1,5 @@
 """Export the metrics through `prometheus-client` (extra `prometheus`)."""
 
-import logging
 import os
 import re
 from bisect import bisect_right
@@ -25,6 +24,7 @@ from prometheus_client.core import Metric as Family
 from prometheus_client.multiprocess import MultiProcessCollector, mark_process_dead
 from prometheus_client.registry import Collector
 
+from postroom._internal.logs import get_logger
 from postroom.errors import SettingsError
 from postroom.observe.metrics import (
     BUCKETS,
@@ -35,6 +35,8 @@ from postroom.observe.metrics import (
     Labels,
     Metric,
 )
+
+_log = get_logger("postroom")
 
 
 class PrometheusExporter:
@@ -93,7 +95,7 @@ def write_registry(file: Path) -> None:
     try:
         write_to_textfile(str(file), REGISTRY)
     except Exception:  # a collector of the application must not end the worker
-        logging.getLogger("postroom").exception("the application's metrics cannot be exported")
+        _log.exception("the application's metrics cannot be exported")
 
 
 def forget_process(pid: int) -> None:

@@ -25,6 +25,8 @@ from dataclasses import dataclass, field
 from datetime import timedelta
 from functools import partial
 
+from postroom._internal.logs import get_logger
+
 EXIT_CODE = 75
 """`EX_TEMPFAIL` of sysexits.h."""
 SHUTDOWN = 20.0
@@ -36,7 +38,7 @@ _EXIT_TIMEOUT = 5.0
 _FLUSH_TIMEOUT = 1.0
 _FROZEN = 7
 """Seconds without a sign of life after which a process with an interrupted thread exits."""
-_LOG = logging.getLogger("postroom")
+_LOG = get_logger("postroom")
 
 Announce = Callable[[float | None], object]
 """Takes the seconds within which the process exits, or None if it has no deadline."""
@@ -235,7 +237,7 @@ def postpone_armed_exit() -> None:
     if not _state.is_armed:
         return
     # Given a name, `getLogger` takes the lock of the module.
-    loggers = logging.getLogger(__name__).manager.loggerDict.copy()
+    loggers = get_logger(__name__).manager.loggerDict.copy()
     for logger in (logging.root, *loggers.values()):
         for handler in getattr(logger, "handlers", ()):
             handler.acquire()

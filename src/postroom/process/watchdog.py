@@ -5,7 +5,6 @@ If C code holds the GIL until a time limit ends the process, the handlers' progr
 
 import asyncio
 import faulthandler
-import logging
 import math
 import sys
 import threading
@@ -17,6 +16,7 @@ from typing import NamedTuple, Protocol
 from weakref import WeakSet
 
 from postroom._internal.clock import aligned
+from postroom._internal.logs import get_logger
 from postroom.process.replacement import postpone_armed_exit, request_replacement
 
 _BLOCKED = 10
@@ -24,7 +24,7 @@ _BLOCKED = 10
 _HUNG = 600
 """Seconds after which a blocked loop ends its process, even without a time limit."""
 _FRAMES = 5
-_LOG = logging.getLogger("postroom")
+_LOG = get_logger("postroom")
 
 
 class Running(NamedTuple):

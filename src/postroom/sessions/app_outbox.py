@@ -1,6 +1,5 @@
 """The session outbox of `Postroom.put`, which needs no `bind` and begins the transaction."""
 
-import logging
 import sys
 from collections.abc import Callable
 from functools import partial
@@ -11,6 +10,7 @@ from sqlalchemy import Connection, event
 from sqlalchemy.ext.asyncio import AsyncSession, async_scoped_session
 from sqlalchemy.orm import Session, SessionTransaction
 
+from postroom._internal.logs import get_logger
 from postroom.codecs.encoding import PutOptions, may_block
 from postroom.connections import require_transaction
 from postroom.connections.captures import SERVICE_COMMITS
@@ -28,7 +28,7 @@ from postroom.sessions.outbox import TRANSACTION_LISTENERS, SessionOutbox
 from postroom.sessions.pending import PendingMessages
 from postroom.sessions.targets import AnySession, sync_session
 
-_log = logging.getLogger("postroom.outbox")
+_log = get_logger("postroom.outbox")
 USED = "postroom.put"
 """The key in `Session.info` of the application outboxes that the transaction has used."""
 

@@ -23,7 +23,7 @@ from sqlalchemy.orm.attributes import set_committed_value
 from sqlalchemy.orm.collections import collection_adapter
 from sqlalchemy.util.concurrency import in_greenlet
 
-from postroom._internal.combinations import warn_once
+from postroom._internal.logs import warn_once
 
 _MAX_WITH_RELATIONSHIPS = 1000
 """Former values keep objects that refer to each other in their session, so there is a cap."""

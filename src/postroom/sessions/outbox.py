@@ -17,7 +17,7 @@ from sqlalchemy.ext.asyncio import AsyncSession, async_scoped_session
 from sqlalchemy.orm import Session, SessionTransaction, scoped_session
 
 from postroom._derived_ids import require_single_cause
-from postroom._internal.combinations import warn_once
+from postroom._internal.logs import warn_once
 from postroom.chain import keeping_chain_headers, only_common_headers
 from postroom.codecs.encoding import PutOptions, may_block
 from postroom.codecs.unique import Unique, options_of

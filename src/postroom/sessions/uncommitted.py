@@ -15,7 +15,7 @@ from sqlalchemy.ext.asyncio import async_session
 from sqlalchemy.orm import Session, SessionTransaction, SessionTransactionOrigin
 from sqlalchemy.util import greenlet_spawn
 
-from postroom._internal.combinations import warn_once
+from postroom._internal.logs import warn_once
 from postroom.chain import type_of_cause
 from postroom.connections.await_check import running_task_or_thread
 from postroom.connections.call_scope import note_own_connection

@@ -19,7 +19,7 @@ from typing import (
 )
 
 from postroom._internal.arguments import signature_of
-from postroom._internal.combinations import warn_once
+from postroom._internal.logs import warn_once
 from postroom.codecs import decode
 from postroom.codecs.errors import JSON_ERRORS
 from postroom.codecs.serializers import models_in, reader, to_json, unsupported_class

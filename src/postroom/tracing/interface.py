@@ -3,15 +3,15 @@
 No method raises because of the tracing library; its errors go to `report`.
 """
 
-import logging
 from collections.abc import Iterable, Sequence
 from contextlib import AbstractContextManager, nullcontext
 
+from postroom._internal.logs import get_logger
 from postroom.message import Entry, Message
 
 Block = AbstractContextManager[object]
 NO_BLOCK: Block = nullcontext()
-_log = logging.getLogger("postroom.tracing")
+_log = get_logger("postroom.tracing")
 _reported: set[type[Exception]] = set()
 
 

@@ -1,7 +1,6 @@
 """The errors that the console shows as a page."""
 
-import logging
-
+from postroom._internal.logs import get_logger
 from postroom._internal.redact import redacted
 from postroom.connections.redaction import redact_error
 from postroom.errors import (
@@ -15,7 +14,7 @@ from postroom.errors import (
     StoreError,
 )
 
-_log = logging.getLogger("postroom.web")
+_log = get_logger("postroom.web")
 
 
 class PageError(Exception):

@@ -1,13 +1,13 @@
 """Verify a webhook, store it in a consumer's inbox, commit, and only then answer."""
 
 import asyncio
-import logging
 from collections.abc import Mapping
 from dataclasses import replace
 from functools import cached_property, partial
 from typing import Any, Unpack
 from uuid import uuid4
 
+from postroom._internal.logs import get_logger
 from postroom.app.host import Host, bound_consumer
 from postroom.connections import persistently, persistently_async
 from postroom.connections.at_once import Awaited, at_once
@@ -28,7 +28,7 @@ from postroom.webhooks.shared_ids import Deduplication, keep_each_body, warn_of_
 from postroom.webhooks.signatures import Verifier
 from postroom.webhooks.views import Reply
 
-_log = logging.getLogger(__name__)
+_log = get_logger(__name__)
 _MAX_NAME_BYTES = 255
 _ACCEPTED = Reply(200, "accepted")
 

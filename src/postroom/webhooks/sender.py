@@ -19,8 +19,8 @@ from weakref import WeakValueDictionary
 
 from postroom._derived_ids import follow_up_id, requested_ids
 from postroom._internal.cache import BoundedCache
-from postroom._internal.combinations import warn_once
 from postroom._internal.endpoint import Endpoint
+from postroom._internal.logs import warn_once
 from postroom._internal.patterns import matches_glob
 from postroom._internal.settings_reader import suggestion
 from postroom.app.host import Host, require_sync_put

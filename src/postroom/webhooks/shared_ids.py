@@ -4,18 +4,17 @@ The first body keeps the sender's id, under which every release looks for a dupl
 gets its digest appended. Two inbox rows record that the id is taken, and by which body.
 """
 
-import logging
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass, replace
 from hashlib import sha256
 
-from postroom._internal.combinations import warn_once
+from postroom._internal.logs import get_logger, warn_once
 from postroom.abilities.reserved_rows import webhook_ids
 from postroom.consumer import Consumer
 from postroom.message import Message
 from postroom.statement import Statement
 
-_log = logging.getLogger(__name__)
+_log = get_logger(__name__)
 _KEPT_ID_CHARACTERS = 50
 """With the digest, this fits the 255 bytes of an id in any script."""
 _GRANT = "grant the receiver's database role SELECT, INSERT and DELETE on the inbox table"

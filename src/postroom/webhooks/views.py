@@ -1,13 +1,14 @@
 """Read a request's raw body up to a limit, in ASGI, Django and Flask."""
 
 import asyncio
-import logging
 from collections.abc import Awaitable, Callable, Mapping
 from http import HTTPStatus
 from io import BytesIO
 from typing import Any, NamedTuple
 
-_log = logging.getLogger(__name__)
+from postroom._internal.logs import get_logger
+
+_log = get_logger(__name__)
 _HEADERS = {"content-type": "text/plain; charset=utf-8", "allow": "POST"}
 _BODY_START_SECONDS = 8.0
 """An ASGI server never repeats a body that middleware took. GitHub waits for ten seconds."""

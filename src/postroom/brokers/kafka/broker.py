@@ -10,7 +10,6 @@ disconnects during that request.
 """
 
 import asyncio
-import logging
 import time
 from collections.abc import (
     AsyncGenerator,
@@ -32,6 +31,7 @@ from urllib.parse import parse_qsl
 from confluent_kafka import KafkaError, KafkaException
 
 from postroom._internal.clock import check_span, span, to_micros
+from postroom._internal.logs import get_logger
 from postroom._internal.store_clock import store_now
 from postroom.abilities.external import Published
 from postroom.abilities.gap_log import UncheckedGaps
@@ -83,7 +83,7 @@ from postroom.diagnostics import Problem
 from postroom.errors import BrokerError, BrokerUnavailable, InvalidOperation, SettingsError
 from postroom.message import Message
 
-_log = logging.getLogger("postroom.kafka")
+_log = get_logger("postroom.kafka")
 _CHECK_INTERVAL = 5.0
 """Seconds between checks whether a subscription's topics were created or deleted."""
 _OFFSETS_REFUSED = "no permission to read its offsets; grant Read on the group and its topics"

@@ -4,6 +4,8 @@ import logging
 import re
 import threading
 
+from postroom._internal.logs import get_logger
+
 _REPEAT_SECONDS = 30.0
 _FAILURE = re.compile(r"FAIL \[[^]]*\] (.*?)(?: \(after \d+ms in state .*)?", re.DOTALL)
 """A failed connection, without the client's number and the time that the attempt took."""
@@ -35,7 +37,7 @@ class _RepeatedFailures(logging.Filter):
         return is_new
 
 
-client_logger = logging.getLogger("postroom.kafka.client")
+client_logger = get_logger("postroom.kafka.client")
 """Silent unless the application configures logging."""
 client_logger.addHandler(logging.NullHandler())
 client_logger.addFilter(_RepeatedFailures())

@@ -12,7 +12,6 @@ at most a second, and then continue in the background.
 """
 
 import asyncio
-import logging
 import math
 import time
 from collections.abc import Iterable, Mapping, Sequence
@@ -22,6 +21,7 @@ from typing import Any, NamedTuple
 
 from confluent_kafka import Consumer, KafkaException
 
+from postroom._internal.logs import get_logger
 from postroom.brokers.kafka.errors import describe, error_of
 from postroom.brokers.kafka.mapping import ID, headers_of
 from postroom.brokers.kafka.offsets import PartitionId, retained_offsets
@@ -36,7 +36,7 @@ from postroom.brokers.kafka.scan import record_batches
 from postroom.brokers.kafka.topics import Topic
 from postroom.errors import BrokerUnavailable
 
-_log = logging.getLogger("postroom.kafka")
+_log = get_logger("postroom.kafka")
 _MAX_PARTITIONS = 32
 _MAX_RECORDS = 500
 """From each end of a topic."""

@@ -7,7 +7,6 @@ waits for their handlers. A running consumer finds new partitions within about 1
 from their beginning. It resumes a deleted or forbidden topic when that is available again.
 """
 
-import logging
 import threading
 import time
 from collections.abc import Iterable, Mapping
@@ -26,6 +25,7 @@ from confluent_kafka import Message as KafkaMessage
 # Tracing libraries replace `confluent_kafka.Consumer` with one that fails on binary trace headers.
 from confluent_kafka.cimpl import Consumer
 
+from postroom._internal.logs import get_logger
 from postroom.broker import Source
 from postroom.brokers.kafka import codes
 from postroom.brokers.kafka.errors import ConnectionState, describe, error_of
@@ -43,7 +43,7 @@ from postroom.brokers.kafka.partition import (
 )
 from postroom.brokers.kafka.start import commit_start
 
-_log = logging.getLogger("postroom.kafka")
+_log = get_logger("postroom.kafka")
 _TICK = 0.05
 _COMMIT_INTERVAL = 0.1
 _COMMIT_TIMEOUT = 10.0

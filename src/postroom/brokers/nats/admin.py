@@ -1,12 +1,12 @@
 """Report the groups' queue status, and list, replay and discard dead letters."""
 
-import logging
 from collections.abc import AsyncIterator, Awaitable, Callable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import replace
 from datetime import datetime, timedelta
 from typing import Any, NamedTuple
 
+from postroom._internal.logs import get_logger
 from postroom.abilities.gap_log import UncheckedGaps
 from postroom.broker import ALL_TOPICS, DeadLetter, QueueStatus
 from postroom.brokers.client import selection, take
@@ -24,7 +24,7 @@ from postroom.brokers.nats.topology import Names, TopologyOptions, filters, set_
 from postroom.brokers.partitions import partition_of, total
 from postroom.errors import RefusedForGood
 
-_log = logging.getLogger(__name__)
+_log = get_logger(__name__)
 
 _ALL = 2**31
 

@@ -4,8 +4,7 @@ If the stored message cannot be read, the message is published again. The except
 from an unnamed outbox whose id is a UUID of version 4 or 7, which counts as sent.
 """
 
-import logging
-
+from postroom._internal.logs import get_logger
 from postroom.brokers.mapping import has_random_id
 from postroom.brokers.nats.connection import Connection, NotPermitted
 from postroom.brokers.nats.jetstream import JetStream, StoredMessage
@@ -13,7 +12,7 @@ from postroom.brokers.nats.mapping import ParsedMessage, id_scope
 from postroom.chain import OUTBOX
 from postroom.message import Message
 
-_log = logging.getLogger(__name__)
+_log = get_logger(__name__)
 
 
 class Duplicates:

@@ -35,7 +35,6 @@ the workers store no checkpoint.
 
 import asyncio
 import json
-import logging
 from collections.abc import (
     AsyncIterator,
     Awaitable,
@@ -51,6 +50,7 @@ from datetime import datetime
 from hashlib import sha256
 from typing import Any, Self
 
+from postroom._internal.logs import get_logger
 from postroom._internal.tasks import cancel_until_done
 from postroom.abilities.gap_log import NOT_CHECKED_WARNING, UncheckedGaps
 from postroom.broker import Gap
@@ -62,7 +62,7 @@ from postroom.brokers.nats.topology import Names, filters, stored_subjects
 from postroom.errors import BrokerUnavailable, TopologyMissing
 
 Info = Mapping[str, Any]
-_log = logging.getLogger(__name__)
+_log = get_logger(__name__)
 _CHECK_INTERVAL = 5.0
 _LEAVE_TIMEOUT = 1.0
 """Seconds between two checks, and for the last one."""

@@ -1,13 +1,13 @@
 """Read one partition in order across owners, and keep the record of a group's members."""
 
 import asyncio
-import logging
 import random
 from collections.abc import Sequence
 from contextlib import suppress
 from typing import Any
 
 from postroom._internal.clock import SystemClock, to_micros
+from postroom._internal.logs import get_logger
 from postroom.broker import APPLY
 from postroom.brokers.membership import Snapshot
 from postroom.brokers.nats.client import Client
@@ -20,7 +20,7 @@ from postroom.brokers.nats.topology import Names
 from postroom.brokers.partitioned import PartitionReader
 from postroom.errors import BrokerUnavailable, TopologyMissing
 
-_log = logging.getLogger(__name__)
+_log = get_logger(__name__)
 
 _EXPECTED = b"Nats-Expected-Last-Subject-Sequence"
 _FIRST_PAUSE, _LONGEST_PAUSE = 0.02, 0.25

@@ -4,12 +4,12 @@ AMQP can count and consume a queue, but not browse it. A reader takes the dead l
 back, so readers take turns: concurrent ones would each see only a part.
 """
 
-import logging
 from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 from contextlib import asynccontextmanager
 
 from pamqp import commands
 
+from postroom._internal.logs import get_logger
 from postroom._internal.tasks import to_its_end
 from postroom.broker import ALL_TOPICS, DeadLetter, QueueStatus
 from postroom.brokers.partitions import partition_of
@@ -24,7 +24,7 @@ from postroom.brokers.rabbitmq.subscription import OversizedError, PublishCopy
 from postroom.brokers.rabbitmq.topology import LEVELS, Names, unbinding
 from postroom.errors import BrokerUnavailable
 
-_log = logging.getLogger(__name__)
+_log = get_logger(__name__)
 
 
 class Admin:

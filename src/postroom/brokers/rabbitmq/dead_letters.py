@@ -12,7 +12,6 @@ reorder them within one second.
 """
 
 import asyncio
-import logging
 from collections.abc import Iterator, Sequence
 from contextlib import suppress
 from datetime import UTC, datetime
@@ -21,6 +20,7 @@ from hashlib import sha256
 from pamqp import commands
 
 from postroom._internal.clock import nearest_moment, to_micros
+from postroom._internal.logs import get_logger
 from postroom._internal.tasks import to_its_end
 from postroom.broker import DeadLetter
 from postroom.brokers.rabbitmq import frames, mapping
@@ -33,7 +33,7 @@ from postroom.brokers.rabbitmq.topology import Names
 from postroom.errors import BrokerUnavailable, OutcomeUnknown, RefusedForGood
 from postroom.message import FIELDS, Message
 
-_log = logging.getLogger(__name__)
+_log = get_logger(__name__)
 
 _BATCH = 100
 _CONFIRM_SECONDS = 30.0

@@ -22,12 +22,12 @@ Postroom never unbinds or deletes a named queue.
 """
 
 import asyncio
-import logging
 import random
 from bisect import bisect_left
 
 from pamqp import commands
 
+from postroom._internal.logs import get_logger
 from postroom.broker import APPLY
 from postroom.brokers.rabbitmq.channel import Channel, Closed, RawMessage
 from postroom.brokers.rabbitmq.client import (
@@ -50,7 +50,7 @@ from postroom.brokers.rabbitmq.subscription import (
 from postroom.brokers.rabbitmq.topology import retry_route
 from postroom.errors import BrokerUnavailable, TopologyMissing
 
-_log = logging.getLogger(__name__)
+_log = get_logger(__name__)
 
 _POLL_SECONDS = 1.0
 _GRACE_POLLS = 5

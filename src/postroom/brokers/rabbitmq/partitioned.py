@@ -15,12 +15,12 @@ messages, but each partition buffers up to that many. Buffered messages do not c
 """
 
 import asyncio
-import logging
 from collections import deque
 from collections.abc import Callable
 from typing import Any
 from zlib import crc32
 
+from postroom._internal.logs import get_logger
 from postroom._internal.tasks import wait_at_most
 from postroom.brokers.partitions import partition_of
 from postroom.brokers.rabbitmq import mapping
@@ -39,7 +39,7 @@ from postroom.brokers.rabbitmq.subscription import (
 from postroom.brokers.rabbitmq.topology import Names
 from postroom.brokers.subscription import BufferedSubscription
 
-_log = logging.getLogger(__name__)
+_log = get_logger(__name__)
 
 HANDOVER_TIMEOUT = 30.0
 """Seconds that a handover waits for the deliveries that the application holds."""

@@ -15,12 +15,12 @@ several consumers.
 """
 
 import asyncio
-import logging
 from contextlib import suppress
 
 from pamqp import commands
 from pamqp.base import Frame
 
+from postroom._internal.logs import get_logger
 from postroom.brokers.rabbitmq.bindings import declare_marker
 from postroom.brokers.rabbitmq.channel import ChannelLost
 from postroom.brokers.rabbitmq.client import MAX_PREFETCH, REFUSED, exchange_exists
@@ -28,7 +28,7 @@ from postroom.brokers.rabbitmq.connection import Connection
 from postroom.brokers.rabbitmq.topology import Binding, Names, route
 from postroom.message import Message
 
-_log = logging.getLogger(__name__)
+_log = get_logger(__name__)
 
 _WRITE_TIMEOUT = 2.0
 _BITS = [1 << shift for shift in reversed(range(MAX_PREFETCH.bit_length()))]

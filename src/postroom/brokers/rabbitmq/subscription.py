@@ -1,7 +1,6 @@
 """Receive deliveries from a queue, and acknowledge, retry, release or reject them."""
 
 import asyncio
-import logging
 import sys
 from collections.abc import Awaitable, Callable, Coroutine
 from contextlib import suppress
@@ -13,6 +12,7 @@ from typing import Any, NamedTuple, Self
 from pamqp import commands
 
 from postroom._internal.clock import LONGEST, to_micros
+from postroom._internal.logs import get_logger
 from postroom._internal.store_clock import store_now
 from postroom._internal.tasks import wait_at_most
 from postroom._printable import printable
@@ -29,7 +29,7 @@ from postroom.brokers.subscription import BufferedSubscription
 from postroom.errors import BrokerUnavailable, DeliveryLost
 from postroom.message import Message
 
-_log = logging.getLogger(__name__)
+_log = get_logger(__name__)
 
 _TIMEOUT = 5.0
 _RECORD_TIMEOUT = 1.0

@@ -1,6 +1,5 @@
 """Inspect the queues, manage dead letters and drop groups."""
 
-import logging
 from collections.abc import AsyncIterator, Collection, Sequence
 from dataclasses import replace
 from datetime import datetime, timedelta
@@ -9,6 +8,7 @@ from typing import Any
 from redis.exceptions import ResponseError
 
 from postroom._internal.clock import nearest_moment
+from postroom._internal.logs import get_logger
 from postroom.abilities.gap_log import UncheckedGaps
 from postroom.broker import ALL_TOPICS, DeadLetter, Gap, QueueStatus, Sample
 from postroom.brokers.client import selection, take
@@ -26,7 +26,7 @@ from postroom.brokers.redis.protocol import command
 from postroom.brokers.redis.topology import DELAYED, REQUEUED, Names
 from postroom.errors import InvalidOperation
 
-_log = logging.getLogger(__name__)
+_log = get_logger(__name__)
 
 _PAGE = 200
 _SEQUENCES = 2**20

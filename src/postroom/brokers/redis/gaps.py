@@ -17,12 +17,12 @@ without partitions while it is trimmed.
 """
 
 import asyncio
-import logging
 import time
 from collections import Counter
 from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 from contextlib import suppress
 
+from postroom._internal.logs import get_logger
 from postroom.abilities.gap_log import NOT_CHECKED_WARNING
 from postroom.broker import Gap
 from postroom.brokers.redis import scripts
@@ -31,7 +31,7 @@ from postroom.brokers.redis.protocol import describe
 from postroom.brokers.redis.topology import Names
 from postroom.errors import BrokerUnavailable
 
-_log = logging.getLogger(__name__)
+_log = get_logger(__name__)
 _CHECK_INTERVAL = 0.1
 """The fewest seconds between two checks, so that a busy consumer does not pay for each read."""
 _RECORD_INTERVAL = 5.0

@@ -6,9 +6,9 @@ earlier unhandled entries stay pending. That is common when a backlog is handled
 a kill, all unhandled entries that were read stay pending.
 """
 
-import logging
 import shlex
 
+from postroom._internal.logs import get_logger
 from postroom.brokers.mapping import decode_text
 from postroom.brokers.redis import mapping, scripts
 from postroom.brokers.redis.client import Client
@@ -16,7 +16,7 @@ from postroom.brokers.redis.partition import Members
 from postroom.brokers.redis.topology import OWN_CONSUMERS, Names, id_before
 from postroom.diagnostics import Problem
 
-_log = logging.getLogger(__name__)
+_log = get_logger(__name__)
 
 
 async def hand_over(client: Client, names: Names, group: str) -> None:

@@ -7,7 +7,6 @@ into an int.
 
 import asyncio
 import heapq
-import logging
 import random
 from collections.abc import AsyncIterator, Callable, Coroutine, Iterable, Sequence
 from contextlib import AsyncExitStack, asynccontextmanager, suppress
@@ -20,6 +19,7 @@ from azure.servicebus import ServiceBusReceivedMessage
 from azure.servicebus.aio import ServiceBusReceiver
 from azure.servicebus.exceptions import MessageLockLostError
 
+from postroom._internal.logs import get_logger
 from postroom._internal.tasks import for_each
 from postroom.broker import DeadLetter
 from postroom.brokers.client import hashed_position, selection
@@ -44,7 +44,7 @@ _BATCH = 50
 _RECEIVE_WAIT = 1.0
 _PARTITION_SHIFT = 48
 """The higher bits of a sequence number name its partition. A peek reads only one partition."""
-_log = logging.getLogger(__name__)
+_log = get_logger(__name__)
 
 
 def position_of(source: Source, raw: ServiceBusReceivedMessage) -> int:

@@ -5,9 +5,9 @@ pauses while it cannot read that number.
 """
 
 import asyncio
-import logging
 import math
 
+from postroom._internal.logs import get_logger
 from postroom.broker import APPLY
 from postroom.brokers.servicebus.management import Management
 from postroom.brokers.servicebus.names import Names
@@ -17,7 +17,7 @@ from postroom.errors import BrokerUnavailable, TopologyMissing
 _MAX_AGE, _MAX_AGE_UNPARTITIONED = 5.0, 60.0
 """Seconds; longer than in other drivers, because management requests count toward throttling."""
 _OPTIONAL_TIMEOUT = 5.0
-_log = logging.getLogger(__name__)
+_log = get_logger(__name__)
 
 
 class Layouts:

@@ -9,11 +9,12 @@ from azure.core.pipeline.transport import AioHttpTransport, AsyncHttpTransport
 from azure.servicebus.aio.management import ServiceBusAdministrationClient
 from azure.servicebus.management import SqlRuleFilter
 
+from postroom._internal.logs import get_logger
 from postroom.brokers.servicebus.client import Namespace, tls_context
 
 __all__ = ["SqlRuleFilter", "create"]
 
-_log = logging.getLogger(__name__)
+_log = get_logger(__name__)
 _log.setLevel(logging.WARNING)  # the SDK logs every request and response at INFO
 
 

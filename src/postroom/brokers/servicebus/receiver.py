@@ -1,7 +1,6 @@
 """Run one peek-lock receiver: receive, settle, and renew the locks of its messages or session."""
 
 import asyncio
-import logging
 import math
 from collections import deque
 from collections.abc import Callable, Coroutine
@@ -16,6 +15,7 @@ from azure.servicebus.exceptions import (
     ServiceBusServerBusyError,
 )
 
+from postroom._internal.logs import get_logger
 from postroom._internal.tasks import wait_at_most
 from postroom.brokers.servicebus import errors, mapping, rejection
 from postroom.brokers.servicebus.buffer import Buffer, Locked
@@ -40,7 +40,7 @@ _IDLE, _IDLE_WITH_BACKLOG = 5.0, 0.25
 """Seconds after which an idle session is closed; the second applies if others may be waiting."""
 _MAX_HOLD = 5.0
 """Seconds after which a session with a steady supply makes room for others."""
-_log = logging.getLogger(__name__)
+_log = get_logger(__name__)
 
 Request = Callable[[], Coroutine[Any, Any, Any]]
 

@@ -9,8 +9,8 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from contextvars import Context, ContextVar, copy_context
 
-_LOGGER = logging.getLogger("azure.servicebus._pyamqp.aio._cbs_async")
-_HANDLERS = logging.getLogger("azure.servicebus.aio._base_handler_async")
+_LOGGER = logging.getLogger("azure.servicebus._pyamqp.aio._cbs_async")  # noqa: TID251
+_HANDLERS = logging.getLogger("azure.servicebus.aio._base_handler_async")  # noqa: TID251
 _reported = ContextVar("reported", default=False)
 _listener: ContextVar[Callable[[str], None] | None] = ContextVar("listener", default=None)
 

@@ -12,7 +12,6 @@ messages fill the session's share of `prefetch`. In `broker` mode, a retry delay
 """
 
 import asyncio
-import logging
 from collections.abc import Mapping, Sequence
 
 from azure.servicebus import NEXT_AVAILABLE_SESSION
@@ -22,6 +21,7 @@ from azure.servicebus.exceptions import (
     SessionLockLostError,
 )
 
+from postroom._internal.logs import get_logger
 from postroom._internal.tasks import task_group
 from postroom.brokers.servicebus import errors, mapping
 from postroom.brokers.servicebus.buffer import Locked
@@ -43,7 +43,7 @@ _UNANSWERED = 3.0
 _WAITING_SESSIONS = 4
 """Sessions that wait for a retry may raise the open ones to this many times the limit."""
 _NO_SESSION = (OperationTimeoutError, SessionCannotBeLockedError, SessionLockLostError)
-_log = logging.getLogger(__name__)
+_log = get_logger(__name__)
 
 
 class Subscription(BufferedSubscription[ServiceBusDelivery]):

@@ -1,13 +1,13 @@
 """Implement the broker contract for Amazon SQS and SNS."""
 
 import asyncio
-import logging
 import re
 from collections.abc import AsyncIterator, Collection, Iterable, Mapping, Sequence
 from contextlib import AbstractAsyncContextManager, asynccontextmanager, suppress
 from datetime import timedelta
 from functools import partial
 
+from postroom._internal.logs import get_logger
 from postroom._internal.tasks import for_each
 from postroom.broker import (
     ALL_TOPICS,
@@ -62,7 +62,7 @@ from postroom.message import Message
 _COUNT_LAG = timedelta(minutes=1)
 """AWS takes up to this long to update a count, and to apply a new SNS subscription."""
 _RECHECK_AFTER = 300.0
-_log = logging.getLogger(__name__)
+_log = get_logger(__name__)
 
 
 class SqsBroker:

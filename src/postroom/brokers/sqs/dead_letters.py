@@ -5,13 +5,13 @@ releases them. Each letter is its own message group, or it would hide the later 
 """
 
 import asyncio
-import logging
 from collections.abc import AsyncIterator, Collection, Sequence
 from contextlib import AsyncExitStack, asynccontextmanager, suppress
 from dataclasses import dataclass
 from uuid import uuid4
 
 from postroom._internal.clock import nearest_moment, to_micros
+from postroom._internal.logs import get_logger
 from postroom._internal.store_clock import store_now
 from postroom._internal.tasks import for_each, to_its_end
 from postroom._printable import printable
@@ -31,7 +31,7 @@ _MAX_VISIBILITY = 30
 _LOCK_TIMEOUT = 70
 """Seconds; longer than the lock of an interrupted command lasts."""
 _EXTRA_POLLS = 2
-_log = logging.getLogger(__name__)
+_log = get_logger(__name__)
 
 
 async def send_dead_letter(

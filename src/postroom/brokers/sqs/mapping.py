@@ -19,7 +19,6 @@ Postroom keeps its own topic, and a stored one has the queue's name in the hidde
 import base64
 import hashlib
 import json
-import logging
 import re
 import zlib
 from collections.abc import Collection, Mapping
@@ -31,6 +30,7 @@ import msgspec
 
 from postroom._cloudevents import Binding
 from postroom._internal.clock import nearest_moment, to_micros
+from postroom._internal.logs import get_logger
 from postroom.broker import ALL_TOPICS
 from postroom.broker_fields import BrokerFields
 from postroom.brokers.mapping import (
@@ -72,7 +72,7 @@ _CONTEXT_HEADERS = (
 _GROUP_ID = re.compile(r"(?!postroom-)[!-~]{1,128}")
 _EVENTS = Binding("ce-", "ce_")
 _DECODE_ERRORS = (ValueError, msgspec.MsgspecError, RecursionError, zlib.error)
-_log = logging.getLogger(__name__)
+_log = get_logger(__name__)
 
 
 class Rejection(msgspec.Struct):

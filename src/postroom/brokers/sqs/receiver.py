@@ -6,11 +6,11 @@ server error.
 """
 
 import asyncio
-import logging
 from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass
 from uuid import uuid4
 
+from postroom._internal.logs import get_logger
 from postroom._internal.tasks import for_each, wait_at_most
 from postroom.brokers.sqs import errors
 from postroom.brokers.sqs.client import BATCH, TRANSIENT, Client, Fields
@@ -18,7 +18,7 @@ from postroom.brokers.sqs.names import FIFO
 from postroom.errors import BrokerUnavailable, DeliveryLost
 
 _MAX_DELETE_REQUESTS = 4
-_log = logging.getLogger(__name__)
+_log = get_logger(__name__)
 
 
 @dataclass(slots=True, eq=False)

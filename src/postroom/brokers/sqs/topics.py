@@ -13,12 +13,12 @@ also fit in the subscribed queues when escaped as ASCII JSON. A relay without
 """
 
 import asyncio
-import logging
 import math
 from contextlib import suppress
 from dataclasses import dataclass, field
 
 from postroom._internal.cache import BoundedCache
+from postroom._internal.logs import get_logger
 from postroom._internal.tasks import for_each
 from postroom.broker import APPLY
 from postroom.brokers.sqs import errors, mapping
@@ -28,7 +28,7 @@ from postroom.errors import RefusedForGood, RefusedForNow
 _MAX_AGE = 30.0
 _MAX_REFUSAL_AGE = 2.0
 """Seconds; short, because with `allow_no_subscribers` a first subscriber misses that much."""
-_log = logging.getLogger(__name__)
+_log = get_logger(__name__)
 
 
 @dataclass(slots=True)

@@ -15,7 +15,7 @@ from typing import NamedTuple
 
 from postroom import events
 from postroom._derived_ids import refusing_puts_without_cause
-from postroom.chain import CHAIN, header_of, in_sensitive_batch
+from postroom.chain import CHAIN, header_of, start_batch
 from postroom.connections import persistently_async
 from postroom.connections.commit_guard import CommitGuard, commits_blocked
 from postroom.connections.outages import conflict
@@ -38,7 +38,7 @@ from postroom.consumer.result import BatchOutcome, Result, Split
 from postroom.consumer.transactions.executor import Transaction
 from postroom.consumer.transactions.locks import LockTimeoutError
 from postroom.inbox import SeenBefore
-from postroom.message import Message, is_sensitive
+from postroom.message import Message
 from postroom.process.frames import clear_locals
 from postroom.retry import RetryAfter
 from postroom.tracing import NO_SPAN, ProcessSpan, tracer
@@ -268,7 +268,7 @@ class Batches:
         async with commits_blocked(transaction.joined) as are_commits_blocked:
             messages = [item.message for item in batch.items]
             # Not reset: the commit hooks need it, and each transaction has its own context.
-            in_sensitive_batch.set(any(map(is_sensitive, messages)))
+            start_batch(messages)
             batch.has_chain_headers = any(header_of(each.headers, CHAIN) for each in messages)
             contexts = [
                 transaction.context(message, 1, span)

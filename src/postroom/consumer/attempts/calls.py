@@ -26,7 +26,7 @@ from typing import Any, cast
 
 from postroom import events
 from postroom._internal.cache import BoundedCache
-from postroom._internal.combinations import warn_once
+from postroom._internal.logs import warn_once
 from postroom._printable import printable
 from postroom.abilities.store_extensions import CallGroups
 from postroom.abilities.workers import RecordsWorkers

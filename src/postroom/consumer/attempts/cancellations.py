@@ -15,7 +15,7 @@ import time
 from collections.abc import Mapping
 
 from postroom._internal.clock import aligned
-from postroom._internal.combinations import warn_once
+from postroom._internal.logs import warn_once
 from postroom.abilities.optional import KeepsCancellations
 from postroom.abilities.reserved_rows import digest_of
 from postroom.abilities.workers import fingerprint

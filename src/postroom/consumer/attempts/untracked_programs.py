@@ -12,7 +12,7 @@ from subprocess import Popen
 from types import FrameType
 from typing import Any
 
-from postroom._internal.combinations import warn_once
+from postroom._internal.logs import warn_once
 from postroom.consumer.scope import ContextScope
 from postroom.process.frames import coroutine_frames, thread_frames
 from postroom.process.handler_work import children_of_thread, is_of_multiprocessing, work_of

@@ -1,7 +1,6 @@
 """Process deliveries, singly or in batches, and report each result to the broker."""
 
 import asyncio
-import logging
 from collections import deque
 from collections.abc import Sequence
 from contextlib import suppress
@@ -11,6 +10,7 @@ from typing import assert_never
 
 from postroom import events
 from postroom._internal.cache import BoundedCache
+from postroom._internal.logs import get_logger
 from postroom._printable import printable
 from postroom.broker import Delivery, Source
 from postroom.connections.outages import outage
@@ -66,7 +66,7 @@ from postroom.relay.plan import EXPIRED
 from postroom.retry import RetryAfter
 from postroom.store import Kept
 
-_log = logging.getLogger("postroom")
+_log = get_logger("postroom")
 
 _TIMER_PRECISION = 0.02
 """Seconds by which a timer may fire early."""

@@ -16,12 +16,12 @@ from running the same delivery.
 """
 
 import asyncio
-import logging
 from collections.abc import Sequence
 from contextlib import suppress
 from typing import cast
 
 from postroom._internal.cache import BoundedCache
+from postroom._internal.logs import get_logger
 from postroom._internal.tasks import to_its_end
 from postroom._printable import printable
 from postroom.abilities.reserved_rows import AWAITS_KEY
@@ -40,7 +40,7 @@ _LOST = (
     "%s runs again, because %s was killed or lost during it; that counts no attempt, so if it "
     "recurs, allow more time for a stop, or split the work"
 )
-_LOG = logging.getLogger("postroom")
+_LOG = get_logger("postroom")
 _RELEASE_TIMEOUT = 1.0
 _MAX_WAITING = 1000
 

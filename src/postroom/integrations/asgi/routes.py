@@ -1,11 +1,11 @@
 """Answer HTTP requests for health and metrics."""
 
 import asyncio
-import logging
 from collections.abc import Awaitable, Callable, Mapping
 from typing import Any
 
 from postroom._internal.asgi_paths import path_below_mount
+from postroom._internal.logs import get_logger
 from postroom.errors import SettingsError
 from postroom.integrations.asgi.service import Service
 from postroom.observe.probe_server import Response, json_response
@@ -16,7 +16,7 @@ _NOT_RUNNING = (
     "the lifespan is not running: pass it to the outermost application, and use a test client "
     "in a `with` block"
 )
-_log = logging.getLogger(__name__)
+_log = get_logger(__name__)
 
 
 async def respond(

@@ -1,7 +1,6 @@
 """Start, watch and stop the relay and consumers during one run of an application."""
 
 import asyncio
-import logging
 from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 from contextlib import asynccontextmanager
 from dataclasses import replace
@@ -9,6 +8,7 @@ from datetime import timedelta
 from functools import partial
 from itertools import count
 
+from postroom._internal.logs import get_logger
 from postroom._internal.redact import redacted
 from postroom.app import Postroom
 from postroom.connections.redaction import redact_error
@@ -26,7 +26,7 @@ from postroom.store import Query, Store
 
 _BACKOFF = Backoff(initial=timedelta(seconds=0.5), maximum=timedelta(seconds=10))
 _CANCEL_AGAIN = 1.0
-_log = logging.getLogger(__name__)
+_log = get_logger(__name__)
 
 
 class _Task:

@@ -14,8 +14,8 @@ from kombu.utils import json
 
 from postroom._derived_ids import requested_ids
 from postroom._internal.clock import check_span
-from postroom._internal.combinations import warn_once
 from postroom._internal.durations import Duration, to_timedelta
+from postroom._internal.logs import warn_once
 from postroom.app.host import Host, bound_consumer, require_sync_put
 from postroom.chain import chain_headers_of
 from postroom.connections import SqlalchemySession, SyncConnection

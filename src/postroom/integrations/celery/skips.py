@@ -16,7 +16,6 @@ happens to the skipped call depends on the holder:
 """
 
 import asyncio
-import logging
 from contextlib import suppress
 from datetime import UTC, datetime
 from typing import Any, TypedDict
@@ -26,6 +25,7 @@ from celery import Task
 from kombu.utils import json
 
 from postroom._internal.cache import BoundedCache
+from postroom._internal.logs import get_logger
 from postroom.abilities.optional import Abilities
 from postroom.errors import StoreError, StoreUnavailable, Undecodable
 from postroom.integrations.celery.recording import Publication, record
@@ -34,7 +34,7 @@ from postroom.store import Query, Store
 
 _COMMIT_SECONDS = 2.0
 """How long after its call the holder's transaction is assumed to be open."""
-_log = logging.getLogger(__name__)
+_log = get_logger(__name__)
 
 
 class Skip(TypedDict):

@@ -6,7 +6,7 @@ from functools import cache
 from django.apps import apps
 from django.db import DEFAULT_DB_ALIAS
 
-from postroom._internal.combinations import warn_once
+from postroom._internal.logs import warn_once
 from postroom.connections import django_transactions
 from postroom.consumer import Consumer
 from postroom.consumer.options import Begin, ConsumerOptions

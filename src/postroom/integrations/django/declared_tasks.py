@@ -1,6 +1,5 @@
 """`task` and `periodic` for a Django project."""
 
-import logging
 from collections.abc import Callable, Coroutine
 from contextlib import suppress
 from dataclasses import replace
@@ -13,6 +12,7 @@ from django.conf import settings
 from django.utils.timezone import get_default_timezone, make_aware
 
 from postroom._internal.durations import Duration
+from postroom._internal.logs import get_logger
 from postroom.codecs.encoding import PutOptions
 from postroom.codecs.unique import pop_unique
 from postroom.consumer import AsyncCallContext, CallContext, Consumer, Context
@@ -35,7 +35,7 @@ from postroom.tasks.declaring import DEFAULT_CONSUMER, Declarer, WithContext, re
 from postroom.tasks.options import TaskOptions
 from postroom.tasks.task import BaseTask
 
-_log = logging.getLogger("postroom")
+_log = get_logger("postroom")
 _consumers: dict[str, DjangoConsumer] = {}
 """The consumers that have tasks, by name."""
 

@@ -4,7 +4,6 @@ In a test, commands and consumers reach only the aliases in the test's `database
 `POSTROOM_STORE`, `outboxes` and `discovery` apply only if the test itself sets them.
 """
 
-import logging
 import os
 import sys
 from collections.abc import Collection, Iterator, Mapping
@@ -15,11 +14,12 @@ from django.conf import settings as django_settings
 from django.core.exceptions import SynchronousOnlyOperation
 from django.db import DEFAULT_DB_ALIAS, Error, connections
 
+from postroom._internal.logs import get_logger
 from postroom.errors import SettingsError
 from postroom.settings import DEFAULT_OUTBOX, PREFIX, Discovery, Settings
 from postroom.store import Store
 
-_log = logging.getLogger(__name__)
+_log = get_logger(__name__)
 _INHERITED = {name: text for name, text in os.environ.items() if name.startswith(PREFIX)}
 """The variables when Django started, as opposed to those that a test sets."""
 

@@ -1,5 +1,7 @@
 """A model without a table, which gives dead letters their permissions and a place in the admin."""
 
+from __future__ import annotations
+
 from typing import TYPE_CHECKING
 
 from django.db import models

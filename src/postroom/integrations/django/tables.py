@@ -6,7 +6,6 @@ their own schemas but share Postroom's tables, dropping or flushing in a tenant'
 those tables unchanged; to drop or empty them, run the command in the public schema.
 """
 
-import logging
 from collections.abc import Sequence
 from contextlib import AbstractContextManager, nullcontext
 from dataclasses import replace
@@ -17,6 +16,7 @@ from django.db import connections, transaction
 from django.db.migrations.loader import MigrationLoader
 from django.db.migrations.recorder import MigrationRecorder
 
+from postroom._internal.logs import get_logger
 from postroom.errors import OperationError
 from postroom.integrations.django.conf import databases, settings_of
 from postroom.message import Entry
@@ -25,7 +25,7 @@ from postroom.stores.postgresql.names import Names
 from postroom.stores.rows import entry_of_any_client
 from postroom.stores.sql.queries import load_queries
 
-_log = logging.getLogger(__name__)
+_log = get_logger(__name__)
 _LABEL = "postroom"
 _NOT_FLUSHED = {"schema", "lane", "relay"}
 """These hold no messages, and running relays depend on their rows."""

@@ -21,7 +21,7 @@ from postroom.message import Message
 from postroom.outbox import Outbox
 
 # asyncmy logs the server's warnings, which would end up among the lab's results.
-logging.getLogger("asyncmy").addHandler(logging.NullHandler())
+logging.getLogger("asyncmy").addHandler(logging.NullHandler())  # noqa: TID251
 
 
 class AsyncmySession:

@@ -5,11 +5,11 @@ missing.
 """
 
 import asyncio
-import logging
 from collections.abc import Iterator, Mapping, Sequence
 from datetime import datetime, timedelta
 
 from postroom._internal.durations import Duration, to_timedelta
+from postroom._internal.logs import get_logger
 from postroom.checks.finding import CONSUMER_PATH
 from postroom.errors import InvalidOperation
 from postroom.observe.metrics import MISSING, Gauges, of_outbox
@@ -21,7 +21,7 @@ from postroom.operations.selection import Selection
 from postroom.operations.sources import Sources, require_consumers
 from postroom.outboxes.discovery import reason_of
 
-_log = logging.getLogger(__name__)
+_log = get_logger(__name__)
 _WINDOW = timedelta(days=1)
 _RETRY_SECONDS = 30.0
 

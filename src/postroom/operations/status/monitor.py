@@ -1,5 +1,7 @@
 """`Monitor`: serve health and metrics, from this process's events and the database's status."""
 
+from __future__ import annotations
+
 import asyncio
 import os
 import sys

@@ -14,10 +14,10 @@ Beside what `queries.sql` explains, it relies on these pages of Microsoft's Tran
 - CAST and CONVERT: style 2 converts between hex and bytes.
 """
 
-import logging
 from collections.abc import Collection, Sequence
 from functools import partial
 
+from postroom._internal.logs import get_logger
 from postroom.connections import mssql_errors
 from postroom.diagnostics import Problem
 from postroom.lane import Lane
@@ -32,7 +32,7 @@ from postroom.stores.polling.store import PollingStore
 from postroom.stores.sql import migrations, sequences
 
 _PACKAGE = "postroom.stores.mssql"
-_log = logging.getLogger(_PACKAGE)
+_log = get_logger(_PACKAGE)
 _CREATE_DENIED = 262
 
 

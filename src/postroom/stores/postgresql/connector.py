@@ -8,7 +8,6 @@ pooler closes that session.
 """
 
 import asyncio
-import logging
 import os
 import ssl
 from collections.abc import Mapping, Sequence
@@ -17,6 +16,7 @@ from typing import Any
 
 import asyncpg
 
+from postroom._internal.logs import get_logger
 from postroom._internal.redact import redacted
 from postroom.connections.outages import too_many_connections
 from postroom.errors import SettingsError
@@ -25,7 +25,7 @@ from postroom.stores.passwords import Login, LoginSource, Password, resolve
 from postroom.stores.postgresql.errors import CONNECT_ERRORS
 from postroom.stores.postgresql.url import ParsedUrl, parse_url, variable_of
 
-_log = logging.getLogger(__name__)
+_log = get_logger(__name__)
 
 _Host = tuple[str, int | None]
 _IF_WRITABLE = "select where current_setting('transaction_read_only') = 'off'"

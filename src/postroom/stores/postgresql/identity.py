@@ -6,6 +6,7 @@ from typing import Any
 
 import asyncpg
 
+from postroom._internal.logs import get_logger
 from postroom.stores.current_server import CurrentServer
 from postroom.stores.postgresql.connector import is_writable
 from postroom.stores.postgresql.errors import is_connection_lost, is_retryable
@@ -17,7 +18,7 @@ the timeline."""
 _TRANSIENT_CLASSES = ("53", "57")
 _REFUSALS = ("0A", "42", "55000")
 """Aurora and some other hosted servers lack the functions, or do not grant them."""
-_log = logging.getLogger(__name__)
+_log = get_logger(__name__)
 
 
 class FormerPrimaryError(ConnectionError):

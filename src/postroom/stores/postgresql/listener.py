@@ -16,7 +16,6 @@ after it rolled back.
 """
 
 import asyncio
-import logging
 import math
 import time
 from collections.abc import Awaitable, Callable
@@ -25,6 +24,7 @@ from typing import Any
 from asyncpg import PostgresError
 
 from postroom._internal.clock import aligned
+from postroom._internal.logs import get_logger
 from postroom._internal.tasks import wait_at_most
 from postroom.abilities.finding_work import WaitResult
 from postroom.errors import StoreUnavailable
@@ -69,7 +69,7 @@ _MAX_BACKOFF = 30.0
 _POOLED = (
     "%s is reached through a transaction pooler: relays poll, because notifications do not arrive"
 )
-_log = logging.getLogger(__name__)
+_log = get_logger(__name__)
 
 
 class Listener:

@@ -21,12 +21,12 @@ different timeouts can share a database.
 """
 
 import asyncio
-import logging
 import time
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from datetime import timedelta
 from typing import Any
 
+from postroom._internal.logs import get_logger
 from postroom.connections.redaction import error_text
 from postroom.connections.sqlstates import sqlstate
 from postroom.diagnostics import Problem
@@ -37,7 +37,7 @@ RunQuery = Callable[[str, Mapping[str, object]], Awaitable[Sequence[Any]]]
 
 _MAX_INTEGER = 2**31 - 1
 _POLL_INTERVAL = 0.1
-_log = logging.getLogger(__name__)
+_log = get_logger(__name__)
 
 
 def marker_sql(sql: str, seconds: float) -> str:

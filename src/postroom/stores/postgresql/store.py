@@ -1,6 +1,5 @@
 """Implement the store contract on PostgreSQL."""
 
-import logging
 from collections.abc import Awaitable, Callable, Collection, Mapping, MutableMapping, Sequence
 from contextlib import suppress
 from copy import copy
@@ -14,6 +13,7 @@ from urllib.parse import quote, urlencode
 from asyncpg import QueryCanceledError
 
 from postroom._internal.clock import Clock, SystemClock, from_micros, to_micros
+from postroom._internal.logs import get_logger
 from postroom.abilities.external import (
     RESTORED,
     VERIFIED_ONLY,
@@ -60,7 +60,7 @@ from postroom.stores.sql.servers import ServerStore
 from postroom.stores.sql.statements import Values
 
 _NOT_PERMITTED = "42501"
-_log = logging.getLogger(__name__)
+_log = get_logger(__name__)
 
 
 class PostgresqlStore(ServerStore):

@@ -1,6 +1,5 @@
 """Implement the parts of the store contract that are the same on every SQL database."""
 
-import logging
 from collections import Counter
 from collections.abc import Collection, Mapping, Sequence
 from contextlib import suppress
@@ -9,6 +8,7 @@ from functools import cached_property, partial
 from typing import TYPE_CHECKING, Any, cast
 
 from postroom._internal.clock import nearest_moment, span_micros, to_micros
+from postroom._internal.logs import get_logger
 from postroom.abilities.browsing import Checksum, DeadRows, Participants, Place
 from postroom.abilities.debouncing import QueuedRow
 from postroom.abilities.erasing import KeyRow, Subject, Trace
@@ -77,7 +77,7 @@ if TYPE_CHECKING:
     from postroom.abilities.moving import ConsumerTables
 
 
-_log = logging.getLogger(__name__)
+_log = get_logger(__name__)
 _END_OF_TIME = 2**63 - 1
 _REPLAY_BATCH = 1_000
 """The most rows that a replay changes in one transaction."""

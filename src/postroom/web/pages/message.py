@@ -1,11 +1,11 @@
 """One message: where it is, why it waits, its timeline and its content."""
 
-import logging
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from dataclasses import dataclass, field
 
 from starlette.responses import Response
 
+from postroom._internal.logs import get_logger
 from postroom._internal.sensitive_errors import hide_text
 from postroom.broker import Keeper
 from postroom.connections.redaction import redact_error
@@ -25,7 +25,7 @@ Redact = Callable[[Message, User], Message | str | Awaitable[Message | str]]
 _MAX_SHOWN = 200_000
 """Characters of a payload."""
 _MAX_HELD = 20
-_log = logging.getLogger("postroom.web")
+_log = get_logger("postroom.web")
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

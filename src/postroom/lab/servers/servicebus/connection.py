@@ -1,20 +1,20 @@
 """One AMQP connection: a TCP socket joined to Proton's protocol engine."""
 
 import asyncio
-import logging
 from collections.abc import Callable
 from typing import Any, cast
 
 import proton
 from proton import Event
 
+from postroom._internal.logs import get_logger
 from postroom.lab.servers.servicebus.access import path_of
 from postroom.lab.servers.servicebus.errors import Refused
 from postroom.lab.servers.servicebus.links import Link, ReceiverLink, RequestLink, SenderLink
 from postroom.lab.servers.servicebus.namespace import Namespace
 from postroom.lab.servers.servicebus.operations import CBS, MANAGEMENT, Client
 
-_LOG = logging.getLogger(__name__)
+_LOG = get_logger(__name__)
 _MAX_FRAME = 64 * 1024
 
 

@@ -1,18 +1,18 @@
 """A minimal HTTP/1.1 server for the management API and the control commands."""
 
 import asyncio
-import logging
 from contextlib import closing
 from http import HTTPStatus
 from xml.etree.ElementTree import tostring
 
+from postroom._internal.logs import get_logger
 from postroom.lab.servers.servicebus import atom, control, management
 from postroom.lab.servers.servicebus.errors import Refused
 from postroom.lab.servers.servicebus.faults import Faults
 from postroom.lab.servers.servicebus.management import Request
 from postroom.lab.servers.servicebus.namespace import Namespace
 
-_LOG = logging.getLogger(__name__)
+_LOG = get_logger(__name__)
 
 
 async def serve(
