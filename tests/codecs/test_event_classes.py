@@ -16,7 +16,7 @@ import pydantic
 import pytest
 from pydantic.dataclasses import dataclass as pydantic_dataclass
 
-from postroom import Message, message
+from postroom import Codec, Message, message
 from postroom.codecs import decode, encode
 from postroom.errors import InvalidMessage, Undecodable
 
@@ -245,3 +245,30 @@ print(decode(encode(A(1)), A))
     run = subprocess.run([sys.executable, "-c", program], capture_output=True, check=True)
 
     assert run.stdout == b"A(x=1)\n"
+
+
+@pytest.mark.parametrize(
+    ("sensitive", "error"), [(False, "Reset: name 'Undefined'.*TYPE_CHECKING"), (True, "Reset")]
+)
+def test_a_class_with_an_undefined_annotation_is_refused(sensitive, error):
+    @message("test.undefined", sensitive=sensitive)
+    @dataclass
+    class Reset:
+        code: Undefined  # noqa: F821
+
+    with pytest.raises(InvalidMessage, match=error) as refused:
+        encode(Reset("secret"))
+
+    assert (refused.value.__context__ is None) == sensitive
+
+
+def test_a_codecs_annotations_may_use_names_that_only_type_checkers_see():
+    def write(event: Undefined, _message) -> bytes:  # noqa: F821
+        return event.code.encode()
+
+    @message("test.coded", codec=Codec(encode=write, decode=print, content_type="text/plain"))
+    @dataclass
+    class Coded:
+        code: str
+
+    assert encode(Coded("a")).payload == b"a"

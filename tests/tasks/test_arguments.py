@@ -195,6 +195,19 @@ def test_a_damaged_call_is_undecodable(app, shape):
         handler(stored, None)
 
 
+@pytest.mark.parametrize("inner", ["typing.Optional[{}]", "typing.Union[{}, NoneType]"])
+def test_a_union_member_keeps_the_name_that_an_older_python_stored(app, inner):
+    received = []
+    message = run(app, declare(app, list[Cat | None] | list[Dog | None], received), [])
+    shape = f"list[{inner.format(f'{__name__}.Dog')}]"
+    payload = json.dumps({"value": [{"name": "Rex"}], "$types": {"value": shape}}).encode()
+
+    handler, stored = app.consumers[0].handlers.of(replace(message, payload=payload))
+    handler(stored, None)
+
+    assert received[-1] == [Dog(name="Rex")]
+
+
 def test_variadic_and_positional_only_parameters(app):
     received = []
 

@@ -7,7 +7,7 @@ from dataclasses import replace
 from datetime import datetime
 from functools import lru_cache
 from types import MappingProxyType
-from typing import Any, TypedDict, Unpack
+from typing import Any, TypedDict, Unpack, get_origin
 from uuid import UUID
 
 from postroom._derived_ids import BatchIds, DerivedIds
@@ -250,7 +250,7 @@ def _sensitive_payload_of(event: object, cls: Any) -> bytes:
     try:
         return payload_of(event, cls)
     except InvalidMessage as error:
-        declared = get_annotations(type(event), format=Format.FORWARDREF)
+        declared = get_annotations(get_origin(cls) or cls, format=Format.FORWARDREF)
         names = declared.keys() & re.findall(r"\w+", str(error))
     fields = ", ".join(sorted(names))  # outside `except`, so that the error has no context
     raise InvalidMessage(

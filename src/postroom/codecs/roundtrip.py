@@ -77,6 +77,11 @@ def _checked_payload(event: object, cls: Any) -> bytes:
         write, read, comparable, allows_naive = _codec(actual, cls)
         payload = write(event)
         back = read(payload)
+    except NameError as error:
+        raise InvalidMessage(
+            f"{actual.__qualname__}: {error}; annotations are needed at run time, so import that "
+            "name at the top of the class's module, outside TYPE_CHECKING"
+        ) from error
     except JSON_ERRORS as error:
         raise InvalidMessage(_explain(event, error)) from error
     try:

@@ -3,12 +3,13 @@
 Each is written as plain JSON, with a *shape* beside it if the JSON alone does not tell its type.
 """
 
+import re
 from collections.abc import Callable
 from contextlib import suppress
 from datetime import date, datetime, time, timedelta
 from decimal import Decimal
 from importlib.util import find_spec
-from typing import Any, NamedTuple, get_args, get_origin
+from typing import Any, NamedTuple, TypeAliasType, get_args, get_origin
 from uuid import UUID
 
 import msgspec
@@ -89,6 +90,9 @@ def restore_untyped(json: Any, shape: Any) -> Any:
     raise ValueError("its stored type is unknown")
 
 
+_UNION_WORDS = ("typing.Optional", "typing.Union", "None", "NoneType")
+
+
 class _Member(NamedTuple):
     """One type of a union, or the only type."""
 
@@ -132,12 +136,20 @@ class Converter:
         """Return the value as the type that stored it, or else as the first one that fits."""
         payload = to_json(json)
         errors: list[str] = []
+        names = [member.name for member in self._members]
+        if isinstance(shape, str) and shape not in names:
+            shape = next((name for name in names if _words_of(name) == _words_of(shape)), None)
         for member in sorted(self._members, key=lambda member: member.name != shape):
             try:
                 return member.read(payload)
             except JSON_ERRORS as error:
                 errors.append(str(error))
         raise ValueError("; ".join(errors))
+
+
+def _words_of(name: str) -> list[str]:
+    """Return what `X | None` has in common with `typing.Optional[X]`, as Python 3.13 stored it."""
+    return [word for word in re.findall(r"[\w.]+", name) if word not in _UNION_WORDS]
 
 
 def _member_of(annotation: Any) -> _Member:
@@ -175,11 +187,18 @@ def constraint_check(annotation: Any) -> Callable[[Any], object] | None:
     return None if codec is None else codec[0]
 
 
-def _has_constraint(annotation: Any) -> bool:
+def _has_constraint(annotation: Any, aliases: tuple[TypeAliasType, ...] = ()) -> bool:
+    alias = get_origin(annotation) or annotation
+    if (
+        isinstance(alias, TypeAliasType)
+        and alias not in aliases
+        and _has_constraint(alias.__value__, (*aliases, alias))
+    ):
+        return True
     metadata = getattr(annotation, "__metadata__", ())
     if any(type(item).__module__.startswith(("pydantic", "annotated_types")) for item in metadata):
         return True
-    return any(map(_has_constraint, get_args(annotation)))
+    return any(_has_constraint(argument, aliases) for argument in get_args(annotation))
 
 
 def _unchanged(value: Any) -> Any:

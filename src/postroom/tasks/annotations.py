@@ -5,7 +5,7 @@ import inspect
 import re
 from collections.abc import Callable, Mapping
 from types import NoneType, SimpleNamespace, UnionType
-from typing import Any, get_args, get_origin, get_type_hints
+from typing import Any, TypeAliasType, TypeVar, Union, get_args, get_origin, get_type_hints
 
 from postroom._internal.arguments import signature_of
 from postroom.consumer import AsyncCallContext, AsyncContext, CallContext, Context
@@ -18,12 +18,28 @@ _DATA_BY_NAME = re.compile(r"(\w+\.)?(Optional\[)?(dict|Dict|Mapping|MutableMapp
 
 
 def resolve(function: Callable[..., Any], annotation: object) -> Any:
-    """Return the annotation without forward references; raises NameError."""
+    """Return the annotation without forward references and aliases; raises NameError."""
     if annotation is inspect.Parameter.empty:
         return Any
     holder = SimpleNamespace(__annotations__={"value": annotation})
     names = getattr(inspect.unwrap(function), "__globals__", {})
-    return get_type_hints(holder, names, include_extras=True)["value"]
+    return _without_aliases(get_type_hints(holder, names, include_extras=True)["value"])
+
+
+def _without_aliases(annotation: Any) -> Any:
+    """Replace a `type` alias by its value, also in a union; deeper ones may be recursive."""
+    if isinstance(annotation, UnionType):
+        return Union[*map(_without_aliases, get_args(annotation))]
+    alias = get_origin(annotation) or annotation
+    if not isinstance(alias, TypeAliasType):
+        return annotation
+    value, given = (
+        alias.__value__,
+        dict(zip(alias.__type_params__, get_args(annotation), strict=False)),
+    )
+    if given and (parameters := getattr(value, "__parameters__", ())):
+        value = value[*(given.get(parameter, Any) for parameter in parameters)]
+    return _without_aliases(given.get(value, value) if isinstance(value, TypeVar) else value)
 
 
 def members_of(annotation: Any) -> list[Any]:
