@@ -135,7 +135,7 @@ def test_each_name_of_the_reference_has_a_signature():
         ("sqlalchemy", "postroom.sessions.database", "sqlalchemy"),
         ("django", "postroom.integrations.django", "django"),
         ("redis", "postroom.brokers.redis", "redis"),
-        ("pymssql", "postroom.stores.mssql.store", "mssql"),
+        ("pymssql._mssql", "postroom.stores.mssql.store", "mssql"),
     ],
 )
 def test_an_old_library_is_refused_with_its_extra(library, module, extra):

@@ -84,6 +84,33 @@ def test_a_tag_must_match_the_version_and_the_changelog(tag, version, section, e
     assert error in result.stderr
 
 
+def find_python(*candidates):
+    command = [ROOT / ".ci/python", *candidates]
+    return subprocess.run(command, cwd=ROOT, capture_output=True, text=True, check=False)
+
+
+def fake_python(path, script):
+    path.write_text(f"#!/bin/sh\n{script}\n")
+    path.chmod(0o755)
+    return path
+
+
+def test_a_python_that_runs_only_outside_the_checkout_is_found(tmp_path):
+    """So does pyenv's, if the version in .python-version is missing."""
+    shim = fake_python(tmp_path / "shim", f'[ ! -e .python-version ] && exec {sys.executable} "$@"')
+
+    assert find_python("no-such-python", shim).stdout == f"{sys.executable}\n"
+
+
+def test_an_older_python_is_refused_with_what_to_install(tmp_path):
+    script = f'exec {sys.executable} -c "import sys; sys.version_info = (3, 13, 9); $2"'
+
+    result = find_python(fake_python(tmp_path / "python3", script))
+
+    assert (result.returncode, result.stdout) == (1, "")
+    assert "uv python install 3.14" in result.stderr
+
+
 def test_the_time_limit_passes_on_the_output_and_the_exit_code():
     command = [ROOT / ".ci/time-limit", "3600", "sh", "-c", "echo done; exit 7"]
 

@@ -11,7 +11,6 @@ import httpx
 import pytest
 import sentry_sdk
 import sqlalchemy as sa
-from opentelemetry.sdk.trace import SpanProcessor
 from sentry_sdk.integrations.logging import EventHandler
 from sentry_sdk.transport import Transport
 
@@ -22,7 +21,7 @@ from postroom.integrations.asgi.service import _Task
 from postroom.message import SENSITIVE
 from postroom.observe.logs import LogObserver
 from postroom.web.errors import page_error
-from tests.observe.tracing import BrokenTracingError, traces
+from tests.observe.tracing import break_tracing, traces
 from tests.support.manual import blocks
 from tests.support.tasks import ONCE, TWICE
 from tests.support.waiting import until
@@ -79,6 +78,27 @@ async def main():
                     await asyncio.sleep(0.01)
 
 asyncio.run(main())
+"""
+IMPORTED_LATE = """
+import json, logging
+from postroom import Postroom
+import sentry_sdk
+from sentry_sdk.integrations.logging import LoggingIntegration
+
+class Printing(sentry_sdk.transport.Transport):
+    def capture_envelope(self, envelope):
+        print(json.dumps(envelope.get_event()))
+
+sentry_sdk.init(
+    transport=Printing(), release="1", default_integrations=False,
+    integrations=[LoggingIntegration(level=None, event_level=logging.WARNING)],
+)
+
+def put(code):
+    logging.getLogger("postroom.outbox").warning("a warning")
+    logging.getLogger("shop").warning("the application's")
+
+put(input())
 """
 
 
@@ -337,12 +357,9 @@ async def test_a_failing_observer_of_the_relay_or_a_consumer(app, sentry, observ
     assert ", in audit" in sentry.text("failed on RolledBack")
 
 
-async def test_a_failing_span_processor(app, sentry, traces):
-    class Broken(SpanProcessor):
-        def on_end(self, _span):
-            raise BrokenTracingError("the exporter is closed")
-
-    traces.provider.add_span_processor(Broken())
+@pytest.mark.usefixtures("traces")
+async def test_a_failing_tracer(app, sentry, monkeypatch):
+    monkeypatch.setattr("opentelemetry.sdk.trace.Span.end", break_tracing)
     try:
         fail(CODE)
     except ValueError:
@@ -350,14 +367,14 @@ async def test_a_failing_span_processor(app, sentry, traces):
             app.put(session, Reset(CODE))
 
     assert CODE not in sentry.text()
-    assert "the exporter is closed" in sentry.text("tracing failed")
+    assert "the tracer is closed" in sentry.text("tracing failed")
 
 
 async def test_a_put_on_another_tenants_connection(tmp_path, sentry):
     urls = {name: f"sqlite:///{tmp_path}/{name}.db" for name in ("acme", "globex")}
     async with Outboxes(Settings(outboxes=urls, broker="memory:")) as outboxes:
-        await outboxes["globex"].store.open()
-        await outboxes["globex"].store.migrate()
+        async with outboxes["globex"] as globex:
+            await globex.store.migrate()
         with sqlite3_transactions(tmp_path / "globex.db")() as connection:
             outboxes["acme"].sync_outbox.put(connection, Reset(CODE))
 
@@ -391,6 +408,56 @@ def test_a_django_commit_hook_alone_and_in_a_batch(tmp_path):
         assert CODE not in event
         assert ", in send_mail" in event
     assert json.dumps({"code": "'ordinary'"}) in ordinary
+
+
+@pytest.mark.parametrize(("batch", "transaction"), [(1, True), (1, False), (2, True)])
+@pytest.mark.parametrize("sensitive", [True, False])
+async def test_a_handlers_own_events_have_variables_unless_its_message_is_sensitive(
+    app, sentry, sensitive, batch, transaction
+):
+    consumer = app.consumer("mail", broker=None, batch=batch)
+
+    @app.task(consumer=consumer, sensitive=sensitive, transaction=transaction)
+    def reset(code: str):
+        sentry_sdk.capture_message(f"a code of {len(code)} characters")
+        logging.getLogger("postroom.shop").error("no mail server", stack_info=True)
+        try:
+            int(code[0])
+        except ValueError:
+            sentry_sdk.capture_exception()
+
+    def own_events():
+        return [event for event in sentry.events if event.get("logger") != "postroom"]
+
+    with app.begin() as session:
+        reset.defer(session, CODE)
+        reset.defer(session, CODE)
+    async with app.running_consumer(consumer):
+        await until(lambda: len(own_events()) == 6)
+
+    assert {CODE in json.dumps(event) for event in own_events()} == {not sensitive}
+
+
+async def test_an_observer_with_the_applications_logger(app, sentry, observers):
+    observers[:] = [LogObserver(logging.getLogger("postroom.audit"))]
+    app.consumer("mail", retry=TWICE).on(Reset)(lambda event: fail(event.code))
+    with app.begin() as session:
+        app.put(session, Reset(CODE))
+    await run_until_dead(app, sentry)
+
+    assert {event["logger"] for event in sentry.events} == {"postroom.audit"}
+    assert CODE not in sentry.text()
+
+
+def test_sentry_may_be_imported_after_postroom(tmp_path):
+    command = [sys.executable, "-c", IMPORTED_LATE]
+
+    output = subprocess.check_output(command, cwd=tmp_path, input=CODE, text=True)
+
+    ours, applications = output.splitlines()
+    assert "a warning" in ours
+    assert CODE not in ours
+    assert CODE in applications
 
 
 async def test_a_failure_in_run_sync_fails_no_asyncio_task(app, sentry):

@@ -11,7 +11,6 @@ from enum import Enum
 import pytest
 import sqlalchemy as sa
 from opentelemetry import trace
-from opentelemetry.sdk.trace import SpanProcessor
 from opentelemetry.trace import SpanKind, StatusCode
 
 from postroom import (
@@ -34,7 +33,7 @@ from tests.observe.tracing import (
     SAMPLED,
     TRACE_ID,
     UNSAMPLED,
-    BrokenTracingError,
+    break_tracing,
     is_child,
     linked,
     traceparent,
@@ -302,12 +301,10 @@ async def test_a_malformed_tracestate_leaves_the_trace_intact(simple, traces, ca
 
 
 @pytest.mark.parametrize("batch", [1, 10])
-@pytest.mark.parametrize("hook", ["on_start", "on_end"])
-async def test_a_broken_span_processor_fails_no_message(simple, traces, hook, batch):
-    def fail(*_, **__):
-        raise BrokenTracingError
-
-    traces.provider.add_span_processor(type("Broken", (SpanProcessor,), {hook: fail})())
+@pytest.mark.parametrize("method", ["Tracer.start_span", "Span.end"])
+@pytest.mark.usefixtures("traces")
+async def test_a_broken_tracer_fails_no_message(simple, monkeypatch, method, batch):
+    monkeypatch.setattr(f"opentelemetry.sdk.trace.{method}", break_tracing)
     await simple.publish(order(1), order(2), order(3, None))
 
     await simple.consume(simple.consumer(batch=batch, concurrency=1), until=simple.done(3))

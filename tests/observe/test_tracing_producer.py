@@ -9,7 +9,6 @@ from datetime import timedelta
 import pytest
 import sqlalchemy as sa
 from opentelemetry import trace
-from opentelemetry.sdk.trace import SpanProcessor
 from opentelemetry.trace import SpanKind, StatusCode
 from sqlalchemy.orm import sessionmaker
 
@@ -38,7 +37,7 @@ from tests.observe.tracing import (
     SAMPLED,
     TRACE_ID,
     UNSAMPLED,
-    BrokenTracingError,
+    break_tracing,
     is_child,
     linked,
     remote,
@@ -256,12 +255,10 @@ async def test_a_running_relay_is_outside_the_span_that_started_it(stage, traces
     assert current == [trace.INVALID_SPAN]
 
 
-@pytest.mark.parametrize("hook", ["on_start", "on_end"])
-async def test_a_broken_span_processor_is_logged_once(stage, traces, caplog, hook):
-    def fail(*_, **__):
-        raise BrokenTracingError
-
-    traces.provider.add_span_processor(type("Broken", (SpanProcessor,), {hook: fail})())
+@pytest.mark.parametrize("method", ["Tracer.start_span", "Span.end"])
+@pytest.mark.usefixtures("traces")
+async def test_a_broken_tracer_is_logged_once(stage, caplog, monkeypatch, method):
+    monkeypatch.setattr(f"opentelemetry.sdk.trace.{method}", break_tracing)
 
     with remote(SAMPLED):
         put(stage, ORDER, ORDER)

@@ -47,7 +47,12 @@ def traces(monkeypatch: pytest.MonkeyPatch) -> Iterator[Traces]:
 
 
 class BrokenTracingError(Exception):
-    """Raised by a sampler or span processor that a test breaks."""
+    """Raised by the part of the SDK that a test breaks."""
+
+
+def break_tracing(*_, **__):
+    """Replace a method of the SDK, which itself catches only the errors of span processors."""
+    raise BrokenTracingError("the tracer is closed")
 
 
 def remote(parent, state=""):

@@ -528,7 +528,7 @@ def _autocommit(connection: Connection) -> bool | None:
     """Return the driver's `autocommit`, or None in its legacy mode."""
     driver: Any = connection.connection.driver_connection
     if isinstance(driver, sqlite3.Connection):
-        mode = driver.autocommit
+        mode: object = driver.autocommit
     else:
         adapted: Any = connection.connection.dbapi_connection
         try:

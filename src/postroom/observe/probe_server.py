@@ -95,7 +95,7 @@ async def _respond(request: bytes, routes: Routes) -> bytes:
     else:
         try:
             response = await routes[path]()
-        except Exception:  # the application's own collectors run in /metrics
+        except Exception:  # noqa: BLE001 - the application's own collectors run in /metrics
             _log.exception("%s failed", path)
             response = json_response(HTTPStatus.INTERNAL_SERVER_ERROR, {"error": "see the log"})
     status = HTTPStatus(response.status)

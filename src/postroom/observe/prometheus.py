@@ -94,7 +94,7 @@ def write_registry(file: Path) -> None:
     """Replace the file with the default registry's metrics."""
     try:
         write_to_textfile(str(file), REGISTRY)
-    except Exception:  # a collector of the application must not end the worker
+    except Exception:  # noqa: BLE001 - a collector of the application must not end the worker
         _log.exception("the application's metrics cannot be exported")
 
 

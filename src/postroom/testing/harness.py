@@ -456,7 +456,8 @@ async def _handle(consumer: Consumer, message: Message) -> None:
     options = {field.name: getattr(consumer, field.name) for field in fields(ConsumerOptions)}
     # In the mode `broker`, a failure leaves no row that would block its key in later tests.
     mode = "direct" if isinstance(consumer.versions, ParkGaps) else "broker"
-    immediate = ImmediateConsumer(**options | {"mode": mode, "broker": DEFAULT_BROKER})
+    options.update(mode=mode, broker=DEFAULT_BROKER)
+    immediate = ImmediateConsumer(**options)
     (result,) = await deliver(immediate.within(observers=[observe]), message)
     if result not in {Result.DONE, Result.DUPLICATE, Result.STALE}:
         problem = f"{consumer.name} did not handle {message.type}: it was {result}"

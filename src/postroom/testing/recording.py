@@ -71,7 +71,7 @@ class _Recorder(PutAssertions):
 
     def _put(self, events: Sequence[object], options: PutOptions) -> tuple[Message, ...]:
         messages = self._outbox.put(self._transaction, *events, **options)
-        self._records += tuple(map(Record, map(snapshot, events), messages, strict=True))
+        self._records += tuple(map(Record, map(snapshot, events), messages, strict=False))
         return messages
 
     def _cancel(self, message_ids: Sequence[str]) -> int:

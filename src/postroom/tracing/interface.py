@@ -84,6 +84,6 @@ def report(error: Exception) -> None:
         shown = without_frames(error, lambda link: error_text(link) if link is error else "")
         _log.warning(
             "tracing failed: messages are not affected, but spans are missing; check the tracer "
-            "provider's sampler and span processors",
+            "provider and its sampler",
             exc_info=shown,
         )

@@ -92,7 +92,7 @@ def record_error(span: Span, error: BaseException) -> None:
 
 
 def end(span: Span, outcome: str | None = None) -> None:
-    """End the span, which calls the application's span processors."""
+    """End the span."""
     try:
         if outcome is not None:
             span.set_attribute("postroom.outcome", outcome)

@@ -1,7 +1,7 @@
 """RabbitMQ driver: topics are routing keys of an exchange, and groups are queues.
 
 The driver implements AMQP 0-9-1 itself. pamqp took 24 µs to pack a message, against 4.7 µs for
-`frames.py` (Python 3.11, 160 bytes), and fails on a header that is not UTF-8. So pamqp handles only
+`frames.py` (for 160 bytes), and fails on a header that is not UTF-8. So pamqp handles only
 control methods, and property tests compare `frames.py` with it. AMQP 1.0, streams and publishing
 over several connections are not supported.
 

@@ -85,6 +85,10 @@ class RedisConnection(Protocol):
         """Return the next reply; an error reply is raised."""
         ...
 
+    async def can_read(self) -> bool:
+        """Return whether data or the end of the stream has arrived."""
+        ...
+
     async def disconnect(self, *, nowait: bool = ...) -> None:
         """Close the connection."""
         ...

@@ -32,7 +32,7 @@ def audit(
             lambda own: Lists(own.postroom, own.consumers).audit(limit=limit)
         )
         targets.print_notices({name: page.warnings for name, page in pages.items()})
-        records = [
+        records: list[dict[str, Any]] = [
             outbox_field(name) | _document(record) for name in pages for record in pages[name].items
         ]
         records = sorted(records, key=lambda record: record["at"], reverse=True)[:limit]

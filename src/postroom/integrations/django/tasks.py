@@ -228,7 +228,7 @@ class PostroomBackend(BaseTaskBackend):
 
 def _call(result: Any, context: Any) -> object:
     task = result.task
-    first = [base.TaskContext(task_result=result)] if task.takes_context else []
+    first: list[object] = [base.TaskContext(task_result=result)] if task.takes_context else []
     if not iscoroutinefunction(task.func):
         return task.call(*first, *result.args, **result.kwargs)
 

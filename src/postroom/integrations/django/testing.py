@@ -318,7 +318,8 @@ def _on_test_connections(
     options["begin"] = with_call_scope(begin, call_sessions)
     if immediate:
         options["mode"] = "direct" if isinstance(consumer.versions, ParkGaps) else "broker"
-        local: Consumer = delivering.ImmediateConsumer(**options | {"broker": DEFAULT_BROKER})
+        options["broker"] = DEFAULT_BROKER
+        local: Consumer = delivering.ImmediateConsumer(**options)
     else:
         local = Consumer(**_ignoring_stored_rows(options))
     for connection in shared:

@@ -153,7 +153,7 @@ class RedisShop(Proxyable):
 
     def _state(self, group: str, stream: str) -> Mapping[str, Any]:
         with self._requesting() as redis:
-            states: Any = redis.xinfo_groups(stream)
+            states: list[dict[str, Any]] = redis.xinfo_groups(stream)
         return next(one for one in states if one["name"] == group.encode())
 
     def _entries(self, after: bytes, stream: str) -> Sequence[tuple[bytes, Fields]]:

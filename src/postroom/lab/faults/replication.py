@@ -16,9 +16,7 @@ from postroom.lab.servers.proxy import Proxy
 class ServerPair[S: (PostgresqlServer, MysqlServer)](ABC):
     """The shop's processes connect through a proxy; the lab reads the primary directly."""
 
-    def __init__[S: (PostgresqlServer, MysqlServer)](
-        self, harness: Harness, primary: S, standby: S
-    ) -> None:
+    def __init__(self, harness: Harness, primary: S, standby: S) -> None:
         """Start the proxy; `standby` is not running yet."""
         self.primary: S = primary
         self.standby: S = standby

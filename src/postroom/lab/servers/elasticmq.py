@@ -68,7 +68,7 @@ def any_server(*, home: Path | None = None) -> ElasticmqServer:
     libraries = installed()
     if libraries is None:
         raise ServerMissing(
-            "no ElasticMQ server is installed: install Java 17 and Maven and run `make servers`"
+            "no ElasticMQ server is installed: install Java 25 and Maven and run `make servers`"
         )
     return ElasticmqServer(libraries, home=home)
 

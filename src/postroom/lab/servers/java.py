@@ -25,5 +25,5 @@ def command(libraries: Path, *arguments: str) -> list[str]:
     """Return the command that runs Java with the JAR files of a folder."""
     program = shutil.which("java")
     if program is None:
-        raise ServerMissing("`java` is not on the PATH: install Java 17")
+        raise ServerMissing("`java` is not on the PATH: install Java 25")
     return [program, *_JVM, "-cp", f"{libraries}/*", *arguments]

@@ -171,7 +171,7 @@ def libraries() -> Path:
     found = installed()
     if found is None:
         raise ServerMissing(
-            "no Kafka server is installed: install Java 17 and Maven and run `make servers`, "
+            "no Kafka server is installed: install Java 25 and Maven and run `make servers`, "
             "or pass the URL of a running server"
         )
     return found

@@ -96,8 +96,8 @@ def _texts(schema: Schema, name: str) -> list[Choices]:
         return [(str(uuid5(NAMESPACE_URL, name)), *_UUID_VERSIONS)]
     if text_format in _BY_FORMAT:
         return _BY_FORMAT[text_format]
-    shortest = schema.get("minLength", 0)
-    longest = min(schema.get("maxLength", max(256, shortest)), _MAX_LENGTH)
+    shortest: int = schema.get("minLength", 0)
+    longest: int = min(schema.get("maxLength", max(256, shortest)), _MAX_LENGTH)
 
     def fitted(text: str) -> str:
         return text.ljust(shortest, "x")[:longest]

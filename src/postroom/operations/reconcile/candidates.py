@@ -168,5 +168,6 @@ class Candidates:
     def _removed(self, cursor: sqlite3.Cursor) -> int:
         self._count -= max(cursor.rowcount, 0)
         before = self._removed_selected
-        self._removed_selected = self._file.execute("select selected from removed").fetchone()[0]
-        return self._removed_selected - before
+        after: int = self._file.execute("select selected from removed").fetchone()[0]
+        self._removed_selected = after
+        return after - before

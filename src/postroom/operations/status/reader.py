@@ -638,8 +638,9 @@ async def _consumer_status(
     processes = live_relays(stats.relays, route.name)
     heartbeats = [relay.seen_at for relay in stats.relays if route.name in relay.routes]
     reason, seconds = stall
+    values: dict[str, Any] = asdict(route) | {"name": name, "operator_pause": route.operator_pause}
     return ConsumerStatus(
-        **asdict(route) | {"name": name, "operator_pause": route.operator_pause},
+        **values,
         running=len(processes),
         pause_reason=reason or None,
         handling_since=await store.now() - timedelta(seconds=seconds) if seconds else None,

@@ -4,7 +4,6 @@ import asyncio
 from collections.abc import Mapping
 from functools import partial
 
-import pymssql
 from pymssql import _mssql
 
 from postroom._internal.redact import redacted
@@ -18,7 +17,7 @@ from postroom.stores.mssql.url import parse
 from postroom.stores.passwords import Password, resolve
 from postroom.stores.polling.server import Cause, Timeouts
 
-require_release("pymssql", pymssql.__version__, (2, 5), "mssql")
+require_release("pymssql", _mssql.__version__, (2, 5), "mssql")
 
 _OLDEST_LEVEL = 130
 """The compatibility level of SQL Server 2016, which OPENJSON needs."""

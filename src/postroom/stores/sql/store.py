@@ -534,7 +534,10 @@ class SqlStore(SqlWriter):
     async def seq_at(self, moment: datetime) -> int | None:
         """Return the seq of the first row to be sent of those put since then."""
         since = to_micros(moment)
-        return await self._dialect.read(lambda tx: tx.value("seq-at", since=since), admin=True)
+        seq: int | None = await self._dialect.read(
+            lambda tx: tx.value("seq-at", since=since), admin=True
+        )
+        return seq
 
     async def seq_before(self, moment: datetime) -> int:
         """Return a seq below all rows put since then, unless the clock was set back."""
