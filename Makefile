@@ -4,8 +4,7 @@ VENV := .venv
 BIN  := $(VENV)/bin
 
 # Candidates for the interpreter of .venv; `make setup PYTHON=/path/to/python` names one.
-NEWEST_PYTHON := python3.15
-PYTHON ?= python$(shell cat .python-version) python3 $(NEWEST_PYTHON) python
+PYTHON ?= python$(shell cat .python-version) python3 python3.15 python
 
 # One scenario for each failure in docs/explain/guarantees.md that needs no server.
 DEMO_SCENARIOS := commit-fails crash-before-publish broker-hung crash-before-settle \
@@ -119,7 +118,7 @@ core: $(DEV) core-servers ## Run the tests that tests/core.txt lists
 	  -m "not soak and not other_server" $(CORE_TESTS)
 
 newest: ## Run the core's and the contracts' tests that need no server on the newest Python
-	@POSTROOM_TEST_CORE=true .ci/variant $(NEWEST_PYTHON) $(PARALLEL) -m "not soak and not server" \
+	@POSTROOM_TEST_CORE=true .ci/variant newest-python $(PARALLEL) -m "not soak and not server" \
 	  $(CORE_TESTS) tests/operations/contracts
 
 unit: $(DEV) servers $(BUILT) $(PARSER) ## Run the tests of `make check` that kill no processes
@@ -207,7 +206,7 @@ matrix: $(DEV) servers ## Test other versions of the libraries, SQLite and Rabbi
 matrix-latest: matrix-%:
 	POSTROOM_TEST_NEWEST=true .ci/variant $* $(RECORD) $(PARALLEL) -m "not soak and not crash"
 
-# Django itself needs SQLite 3.31.
+# Django itself needs SQLite 3.37.
 matrix-sqlite-oldest matrix-sqlite-newest: matrix-%:
 	POSTROOM_TEST_CORE=true .ci/variant $* $(RECORD) $(PARALLEL) -m "not soak and not server" -k "not django" \
 	  $(CORE_TESTS) tests/brokers/sqlite tests/operations tests/tasks tests/compat/test_data.py

@@ -23,7 +23,7 @@ jobs:
     runs-on: ubuntu-latest
     # `make servers` installs Debian's packages as root. The tests need an init that reaps processes.
     container:
-      image: python:3.11-bookworm
+      image: python:3.14-bookworm
       options: --init --shm-size=10g
     # On two cores, the soak's part `tests` takes over two hours. GitHub allows a job six.
     timeout-minutes: ${{ contains(fromJSON('["push", "pull_request"]'), github.event_name) && 45 || 300 }}
@@ -34,25 +34,30 @@ jobs:
           ${{ fromJSON(contains(fromJSON('["push", "pull_request"]'), github.event_name)
           && '["demo check", "soak-static", "dist", "workflows"]'
           || '["soak ONLY=static", "soak ONLY=sweep", "soak ONLY=tests", "soak ONLY=lab", "soak ONLY=month",
-          "matrix ONLY=python", "matrix ONLY=sqlite", "matrix ONLY=lowest", "matrix ONLY=rabbitmq3",
+          "matrix ONLY=latest", "matrix ONLY=sqlite", "matrix ONLY=lowest", "matrix ONLY=rabbitmq3",
           "matrix ONLY=windows", "matrix ONLY=fuzz", "coverage"]') }}
     env:
       NO_COLOR: "1"
       PYTHONUNBUFFERED: "1"
     steps:
-      - uses: actions/checkout@v4
+      - uses: actions/checkout@v7
         with:
           fetch-depth: 0 # the rolling upgrades run the code of earlier releases
           persist-credentials: false
       - uses: mamba-org/setup-micromamba@v2
         with:
           init-shell: none
+      - uses: actions/setup-java@v5
+        with:
+          distribution: temurin
+          java-version: "25"
+      - uses: actions/setup-node@v7
+        with:
+          node-version: "26"
       - run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
-      # With it, `make` takes Debian's own Python, as it does for a user.
-      - run: apt-get update && apt-get install --yes python3-venv
       - run: make ${{ matrix.target }}
       - if: ${{ !cancelled() && contains(fromJSON('["dist", "coverage"]'), matrix.target) }}
-        uses: actions/upload-artifact@v4
+        uses: actions/upload-artifact@v7
         with:
           name: ${{ matrix.target }}
           path: |
@@ -66,14 +71,14 @@ jobs:
     continue-on-error: true
     timeout-minutes: 30
     steps:
-      - uses: actions/checkout@v4
+      - uses: actions/checkout@v7
         with:
           persist-credentials: false
-      - uses: actions/setup-python@v5
+      - uses: actions/setup-python@v7
         with:
-          python-version: "3.13"
-      - run: python -m pip install --requirement requirements/installer.txt
-      - run: uv pip install --system --constraint requirements/dev.txt --requirement requirements/windows.txt --group windows .
+          python-version-file: .python-version
+      - run: python -m pip install --constraint requirements/pins.txt --group installer
+      - run: uv pip install --system --constraint requirements/pins.txt --group windows .
       # `make matrix` runs the cases on database servers, under Wine.
       - run: python -m pytest -m soak -k "not postgresql and not mysql" --noconftest tests/system/windows
 
@@ -83,13 +88,13 @@ jobs:
     continue-on-error: true
     timeout-minutes: 60
     steps:
-      - uses: actions/checkout@v4
+      - uses: actions/checkout@v7
         with:
           fetch-depth: 0
           persist-credentials: false
-      - uses: actions/setup-python@v5
+      - uses: actions/setup-python@v7
         with:
-          python-version: "3.11"
+          python-version-file: .python-version
       # Tests whose server comes from a Debian package are skipped; with CI=true they would fail.
       - run: CI=false .ci/run
 
@@ -109,13 +114,13 @@ jobs:
           --health-cmd "/opt/mssql-tools18/bin/sqlcmd -C -b -U sa -Q 'select 1'"
           --health-interval 5s --health-retries 36
     steps:
-      - uses: actions/checkout@v4
+      - uses: actions/checkout@v7
         with:
           persist-credentials: false
-      - uses: actions/setup-python@v5
+      - uses: actions/setup-python@v7
         with:
-          python-version: "3.11"
-      - run: python -m pip install --constraint requirements/dev.txt ".[mssql]" pytest pytest-asyncio
+          python-version-file: .python-version
+      - run: python -m pip install --constraint requirements/pins.txt ".[mssql]" pytest pytest-asyncio
       - name: Create a database with row versioning
         env:
           CONTAINER: ${{ job.services.mssql.id }}
@@ -148,13 +153,13 @@ jobs:
           SQL_SERVER: mssql
         ports: ["127.0.0.1:5672:5672", "127.0.0.1:5300:5300"]
     steps:
-      - uses: actions/checkout@v4
+      - uses: actions/checkout@v7
         with:
           persist-credentials: false
-      - uses: actions/setup-python@v5
+      - uses: actions/setup-python@v7
         with:
-          python-version: "3.11"
-      - run: python -m pip install --constraint requirements/dev.txt ".[servicebus]" pytest pytest-asyncio
+          python-version-file: .python-version
+      - run: python -m pip install --constraint requirements/pins.txt ".[servicebus]" pytest pytest-asyncio
       - name: Wait for the emulator
         run: curl --fail --retry 36 --retry-delay 5 --retry-all-errors http://127.0.0.1:5300/health
       - run: python -m pytest --tb=short --pyargs postroom.testing.conformance.own_namespace
