@@ -130,18 +130,18 @@ def test_each_name_of_the_reference_has_a_signature():
 
 
 @pytest.mark.parametrize(
-    ("library", "module", "extra"),
+    ("library", "module"),
     [
-        ("sqlalchemy", "postroom.sessions.database", "sqlalchemy"),
-        ("django", "postroom.integrations.django", "django"),
-        ("redis", "postroom.brokers.redis", "redis"),
-        ("pymssql._mssql", "postroom.stores.mssql.store", "mssql"),
+        ("sqlalchemy", "postroom.sessions.database"),
+        ("django", "postroom.integrations.django"),
+        ("redis", "postroom.brokers.redis"),
+        ("pymssql._mssql", "postroom.stores.mssql.store"),
     ],
 )
-def test_an_old_library_is_refused_with_its_extra(library, module, extra):
+def test_an_old_library_is_refused(library, module):
     script = f"import {library}; {library}.__version__ = '2.0.1'; import {module}"
 
-    with pytest.raises(AssertionError, match=f"2.0.1 is installed: install the extra `{extra}`"):
+    with pytest.raises(AssertionError, match=r"2\.0\.1 is too old for Postroom; upgrade to"):
         modules_after(script)
 
 

@@ -35,12 +35,12 @@ CLIENT_PACKAGES = {
 _TRUSTED_PACKAGES = {"postroom", "django", *CLIENT_PACKAGES}
 
 
-def require_release(library: str, found: str, oldest: tuple[int, int], extra: str) -> None:
+def require_release(library: str, found: str, oldest: tuple[int, int]) -> None:
     """Raise ImportError for an old release, which an application has if it installed no extra."""
     if tuple(map(int, re.findall(r"\d+", found)[:2])) < oldest:
+        needed = ".".join(map(str, oldest))
         raise ImportError(
-            f"Postroom needs {library} {oldest[0]}.{oldest[1]} or newer, and {found} is installed: "
-            f"install the extra `{extra}` of postroom"
+            f"{library} {found} is too old for Postroom; upgrade to {needed} or newer"
         )
 
 

@@ -21,7 +21,7 @@ from postroom._internal.logs import get_logger
 from postroom.connections.detect import require_release
 from postroom.errors import PutRefused
 
-require_release("SQLAlchemy", sqlalchemy.__version__, (2, 1), "sqlalchemy")
+require_release("SQLAlchemy", sqlalchemy.__version__, (2, 1))
 
 INTERNAL = "postroom_statement"
 """The execution option that marks Postroom's own statements."""

@@ -281,7 +281,7 @@ def _refused(url: AmqpUrl, lost: ChannelLost) -> NoReturn:
 
 
 def _product_and_version(start: memoryview) -> tuple[str, str]:
-    """Read `connection.start` with our table parser; pamqp's has no limit on nesting."""
+    """Read `connection.start` with our table parser; pamqp's refuses deep nesting."""
     size = frames.LONG.unpack_from(start, 6)[0]
     table = frames.read_table(bytes(start[10 : 10 + size]))
     product, version = (table.get(name, frames.VOID) for name in (b"product", b"version"))

@@ -17,6 +17,6 @@ import redis
 from postroom.brokers.redis.broker import RedisBroker
 from postroom.connections.detect import require_release
 
-require_release("redis-py", redis.__version__, (8, 0), "redis")
+require_release("redis-py", redis.__version__, (8, 0))
 
 __all__ = ["RedisBroker"]

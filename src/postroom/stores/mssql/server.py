@@ -17,7 +17,7 @@ from postroom.stores.mssql.url import parse
 from postroom.stores.passwords import Password, resolve
 from postroom.stores.polling.server import Cause, Timeouts
 
-require_release("pymssql", _mssql.__version__, (2, 5), "mssql")
+require_release("pymssql", _mssql.__version__, (2, 5))
 
 _OLDEST_LEVEL = 130
 """The compatibility level of SQL Server 2016, which OPENJSON needs."""
