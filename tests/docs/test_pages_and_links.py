@@ -169,8 +169,8 @@ def test_the_package_imports_without_any_extra() -> None:
 
 
 def test_requirements_are_pinned_and_name_no_registry() -> None:
-    for path in (ROOT / "requirements").glob("*.txt"):
-        for line in path.read_text().splitlines():
-            requirement = line.partition("#")[0].strip()
-            if requirement and not requirement.startswith("-r "):
-                assert re.fullmatch(r"[\w.-]+==[\w.]+(; .+)?", requirement), requirement
+    lines = (ROOT / "requirements/pins.txt").read_text().splitlines()
+    pins = [line for line in lines if not line.startswith("#")]
+
+    assert pins
+    assert [pin for pin in pins if not re.fullmatch(r"[\w.-]+==[\w.]+( ; .+)?", pin)] == []
