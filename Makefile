@@ -117,8 +117,9 @@ core: $(DEV) core-servers ## Run the tests that tests/core.txt lists
 	@POSTROOM_TEST_CORE=true $(PYTEST) $(PARALLEL) --progress=$(PASSED)/core \
 	  -m "not soak and not other_server" $(CORE_TESTS)
 
+# In one process, because it runs beside `unit`, and each worker would compile and collect the tests.
 newest: ## Run the core's and the contracts' tests that need no server on the newest Python
-	@POSTROOM_TEST_CORE=true .ci/variant newest-python $(PARALLEL) -m "not soak and not server" \
+	@POSTROOM_TEST_CORE=true .ci/variant newest-python -m "not soak and not server" \
 	  $(CORE_TESTS) tests/operations/contracts
 
 unit: $(DEV) servers $(BUILT) $(PARSER) ## Run the tests of `make check` that kill no processes
