@@ -72,7 +72,7 @@ async def test_spring_amqp_receives_every_committed_event(tmp_path, database, vh
     libraries = java.installed("spring-amqp-*/spring-rabbit-*.jar")
     if libraries is None:
         missing("Spring AMQP")
-    command = java.command(libraries, str(HERE / "OrderConsumer.java"), vhost.url)
+    command = java.command(libraries, str(HERE / "com/example/OrderConsumer.java"), vhost.url)
     options = {
         "headers": {"__TypeId__": "com.example.OrderPlaced"},
         "properties": {"content_encoding": "UTF-8", "priority": 0, "type": None},

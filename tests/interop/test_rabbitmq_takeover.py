@@ -17,7 +17,7 @@ from tests.support.waiting import until
 
 pytestmark = [pytest.mark.soak, pytest.mark.crash, pytest.mark.timeout(900)]
 
-PRODUCER = Path(__file__).with_name("OrderProducer.java")
+PRODUCER = Path(__file__).parent / "com/example/OrderProducer.java"
 QUEUE = "billing.orders"
 
 

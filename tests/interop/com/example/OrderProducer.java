@@ -9,7 +9,7 @@ import org.springframework.amqp.core.TopicExchange;
 import org.springframework.amqp.rabbit.connection.CachingConnectionFactory;
 import org.springframework.amqp.rabbit.core.RabbitAdmin;
 import org.springframework.amqp.rabbit.core.RabbitTemplate;
-import org.springframework.amqp.support.converter.Jackson2JsonMessageConverter;
+import org.springframework.amqp.support.converter.JacksonJsonMessageConverter;
 
 /** Publishes each line "TYPE EVENT_ID ORDER_ID" of its input. Arguments: URL, queue type. */
 public class OrderProducer {
@@ -27,7 +27,7 @@ public class OrderProducer {
         admin.declareBinding(BindingBuilder.bind(queue).to(exchange).with("order.#"));
 
         var template = new RabbitTemplate(connections);
-        template.setMessageConverter(new Jackson2JsonMessageConverter());
+        template.setMessageConverter(new JacksonJsonMessageConverter());
         var lines = new BufferedReader(new InputStreamReader(System.in)).lines();
         template.invoke(channel -> {
             lines.forEach(line -> channel.convertAndSend("orders", "order.event", event(line)));

@@ -8,7 +8,7 @@ import org.springframework.amqp.rabbit.connection.CachingConnectionFactory;
 import org.springframework.amqp.rabbit.core.RabbitAdmin;
 import org.springframework.amqp.rabbit.listener.SimpleMessageListenerContainer;
 import org.springframework.amqp.rabbit.listener.adapter.MessageListenerAdapter;
-import org.springframework.amqp.support.converter.Jackson2JsonMessageConverter;
+import org.springframework.amqp.support.converter.JacksonJsonMessageConverter;
 
 /** Prints "ready", and then "ORDER_ID NUMBER" for each event. Argument: URL. */
 public class OrderConsumer {
@@ -24,7 +24,7 @@ public class OrderConsumer {
         admin.declareQueue(queue);
         admin.declareBinding(BindingBuilder.bind(queue).to(exchange).with("order.#"));
 
-        var converter = new Jackson2JsonMessageConverter("com.example");
+        var converter = new JacksonJsonMessageConverter("com.example");
         var container = new SimpleMessageListenerContainer(connections);
         container.setQueues(queue);
         container.setMessageListener(new MessageListenerAdapter(new OrderConsumer(), converter));
