@@ -72,7 +72,8 @@ class MotoServer(ServerProcess):
         self.url = elasticmq.local_url(self.port)
 
     def begin(self) -> None:
-        self._serve([sys.executable, "-m", "moto.server", "-H", "127.0.0.1", "-p", str(self.port)])
+        program = str(Path(__file__).with_name("moto_server.py"))
+        self._serve([sys.executable, "-P", program, "-H", "127.0.0.1", "-p", str(self.port)])
 
     def wait(self) -> None:
         self._wait(lambda: elasticmq.answers(self.port, "/moto-api/"))
@@ -149,7 +150,7 @@ def sqs_servers() -> list[Server]:
 
 
 def sns_servers() -> list[Server]:
-    """Return the moto of the tests, which has SNS but no reliable order; empty without one."""
+    """Return the moto of the tests, which has SNS; empty without one."""
     given = os.environ.get(_SNS)
     return [Server("moto", given)] if given else []
 

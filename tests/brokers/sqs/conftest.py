@@ -20,6 +20,6 @@ async def sqs(request, quick_retries):  # noqa: ARG001
 
 @pytest.fixture(params=needed(sns_servers(), "moto"))
 async def sns(request, quick_retries):  # noqa: ARG001
-    """Moto, which has SNS and policies, but cannot be trusted with order or limits."""
+    """Moto, which has SNS and policies, but cannot be trusted with limits."""
     async with AsyncExitStack() as stack:
         yield Account(request.param.url, stack)
