@@ -151,7 +151,8 @@ class Postroom(DeclaresTasks):
     def _runner(self) -> Runner:
         with delaying_forks():
             from postroom.app.runner import Runner
-        return Runner(self._resources)
+        # Another thread may have waited for the same import.
+        return cast("Runner", vars(self).setdefault("_runner", Runner(self._resources)))
 
     @classmethod
     def from_engine(
