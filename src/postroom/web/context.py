@@ -11,6 +11,7 @@ from starlette.requests import Request
 from starlette.responses import RedirectResponse, Response
 
 from postroom._internal.redact import redacted
+from postroom.checks.finding import Finding
 from postroom.errors import InvalidOperation
 from postroom.operations import Operations, Selection
 from postroom.operations.selection import UNSTORABLE, in_route
@@ -73,6 +74,10 @@ class Context:
         """Return a message's error as this user may see it."""
         text = redacted(error or "")
         return self.redact_error(text, self.user) if text and self.redact_error else text
+
+    def problem_of(self, finding: Finding) -> str:
+        """Return the finding's problem, with the error that it quotes as this user may see it."""
+        return finding.problem.removesuffix(finding.quoted) + self.error_text(finding.quoted)
 
     def quoting_error(self, sentence: str, lead_in: str) -> str:
         """Apply `error_text` to what follows the pattern `lead_in`, if the sentence has that."""

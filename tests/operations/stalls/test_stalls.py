@@ -471,7 +471,9 @@ async def test_a_message_that_keeps_pausing_its_consumer_is_named(shop, mode):
             console = console_of(app, redact_error=lambda *_: "hidden")
             async with visiting(console) as visitor:
                 pages = [await visitor.get("/"), await visitor.get("/message", id=first)]
+                pages.append(await visitor.get("/doctor"))
             assert "has paused it" in pages[0].text
+            assert "on_paid raises hidden" in pages[2].text
             assert "has paused its consumer" in pages[1].text
             assert not any("customer 7" in page.text for page in pages)
 

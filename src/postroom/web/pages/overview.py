@@ -221,8 +221,7 @@ def _reason(context: Context, finding: Finding, outbox: str | None = None) -> Re
             url, finding = link("resume"), replace(finding, command=())
     elif finding.store is None and finding.command[1:2] == ("list",):
         url, finding = link(finding.command[0]), replace(finding, command=())
-    problem = finding.problem.removesuffix(finding.quoted) + context.error_text(finding.quoted)
-    text = redacted(replace(finding, problem=problem).sentence(outbox))
+    text = redacted(replace(finding, problem=context.problem_of(finding)).sentence(outbox))
     return Reason(text if outbox is None else f"outbox {outbox}: {text}", url)
 
 
