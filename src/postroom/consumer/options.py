@@ -57,6 +57,7 @@ class ConsumerArguments(TypedDict, total=False):
     errors: Mapping[type[BaseException], Action]
     on_dead: Literal["continue", "park"]
     on_failover: Literal["continue", "pause"]
+    ordered: bool
     versions: IgnoreStale | ParkGaps | None
     concurrency: int
     batch: int
@@ -126,6 +127,9 @@ class ConsumerOptions:
     """The action to take for each class of exception that a handler raises."""
     on_dead: Literal["continue", "park"] = "continue"
     """Whether the later messages of a key continue past a dead one."""
+    ordered: bool = True
+    """With False, the messages of a key may be handled out of order, and several processes read at
+    once wherever the broker allows it."""
     on_failover: Literal["continue", "pause"] = "continue"
     """With `pause`, the consumer pauses when its database's server changes, so that messages whose
     effects were lost can be repaired before later ones of their keys are handled."""
