@@ -130,12 +130,30 @@ def test_the_first_revision_costs_no_header() -> None:
     assert not encode(First(1)).headers
 
 
-def test_a_later_revision_is_read_if_it_fits_and_waits_for_a_newer_worker_if_not() -> None:
-    more = payload(3)[:-1] + b',"colour":"red"}'
+def test_a_later_revision_waits_for_a_newer_worker_even_if_it_fits() -> None:
+    with pytest.raises(UnknownType, match=r"revision 4 of .*: Order has revision 3"):
+        decode(of(4, payload(3)), Order)
 
-    assert decode(of(4, more), Order) == decode(of(3), Order)
-    with pytest.raises(UnknownType, match=r"revision 4, but Order has revision 3: .*`price`"):
-        decode(of(4, b'{"order":"7","prices":[]}'), Order)
+
+def test_what_does_not_declare_the_type_reads_every_revision() -> None:
+    @dataclass
+    class Undeclared:
+        order: str
+
+    later = of(4, payload(3))
+
+    assert decode(later, bytes) == payload(3)
+    assert decode(later, dict)["order"] == decode(later, Undeclared).order == "7"
+    assert decode(of(4, payload(3), "legacy.order"), Order) == decode(of(3), Order)
+
+
+def test_a_revision_is_not_copied_with_the_headers_of_another_message() -> None:
+    @message("test.follow-up")
+    @dataclass
+    class FollowUp:
+        x: int
+
+    assert decode(encode(FollowUp(1), headers=of(3).headers), FollowUp) == FollowUp(1)
 
 
 def test_a_missing_step_waits_for_a_worker_that_has_it() -> None:

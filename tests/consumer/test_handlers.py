@@ -7,6 +7,7 @@ from functools import wraps
 import pytest
 
 from postroom import Consumer, Message, message
+from postroom.codecs.revisions import UnknownRevision
 from postroom.consumer.handler_functions import is_async
 from postroom.consumer.handlers import Handlers
 from postroom.errors import PostroomError, SettingsError, Undecodable, UnknownType
@@ -34,9 +35,8 @@ def handlers() -> Handlers:
 
 
 @pytest.mark.parametrize("name", ["shop.order-placed", "shop.ordered"])
-@pytest.mark.parametrize("arrived", [GOOD, LATER])
-def test_what_is_known_is_read(handlers: Handlers, name: str, arrived: Message) -> None:
-    assert handlers.of(replace(arrived, type=name))[1] == OrderPlaced(7)
+def test_what_is_known_is_read(handlers: Handlers, name: str) -> None:
+    assert handlers.of(replace(GOOD, type=name))[1] == OrderPlaced(7)
 
 
 @pytest.mark.parametrize(
@@ -44,8 +44,8 @@ def test_what_is_known_is_read(handlers: Handlers, name: str, arrived: Message) 
     [
         (replace(GOOD, type="shop.order-moved"), UnknownType),
         (replace(GOOD, type=""), UnknownType),
-        (replace(LATER, payload=b"{}"), UnknownType),
-        (replace(GOOD, headers={}), UnknownType),  # the first revision, and no way from it
+        (LATER, UnknownRevision),
+        (replace(GOOD, headers={}), UnknownRevision),  # the first revision, and no way from it
         (replace(GOOD, payload=b"{}"), Undecodable),
         (replace(GOOD, payload=b"\xff"), Undecodable),
         (replace(GOOD, content_type="application/xml"), Undecodable),

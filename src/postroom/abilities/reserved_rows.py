@@ -42,6 +42,7 @@ LOCKED = f"another transaction has locked its inbox row: {LOCK_ADVICE}"
 # The beginning of such an error.
 CANCELLED_BY = "cancelled by "
 NO_HANDLER = "no handler takes "
+NO_CLASS = "no class reads revision "
 RUNNING_IN = "its handler is still running in "
 AWAITS_VERSION = "waits for version "
 

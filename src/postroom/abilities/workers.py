@@ -93,6 +93,8 @@ class HandlerStats:
     """None unless the id is a UUID, because any other may hold personal data."""
     module: str | None = None
     """Of a task that is named after its function."""
+    revision: int = 1
+    """Of the handler's class."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -22,15 +22,9 @@ from postroom.codecs.foreign import (
     without_lone_surrogates,
     without_rounding,
 )
-from postroom.codecs.revisions import (
-    REVISION,
-    has_revisions,
-    known_revision,
-    revision_of,
-    upcast_data,
-)
+from postroom.codecs.revisions import revisions_of, upcast_data
 from postroom.codecs.serializers import codec_of, field_value, from_data, reader, to_json
-from postroom.errors import Undecodable, UnknownType
+from postroom.errors import Undecodable
 from postroom.message import Codec, Message, is_sensitive
 from postroom.route import task_name
 
@@ -55,8 +49,8 @@ def decode[T](message: Message, cls: type[T], *, max_bytes: int = MAX_DECOMPRESS
     compressed payload may expand to at most `max_bytes`.
 
     Raises `Undecodable` with the path of the invalid value. Raises `UnknownType` if another version
-    of the worker may be able to read it: a later revision does not match the class, or an upcaster
-    is missing. Raises `CodecUnavailable` during an outage of the schema registry.
+    of the worker may be able to read it: the revision is newer than the class's, or an upcaster is
+    missing. Raises `CodecUnavailable` during an outage of the schema registry.
     """
     return decode_event(message, cls, max_bytes, exact=False)
 
@@ -66,18 +60,14 @@ def decode_event[T](message: Message, cls: type[T], max_bytes: int, *, exact: bo
     if cls is bytes:
         return cast("T", message.payload)
     kind: Any = cls
+    revisions = revisions_of(message, cls)
     codec = codec_of(kind)
     if codec is None and message.content_type != JSON and not may_be_json(message.content_type):
         raise Undecodable(
             f"{message.type} has content type {message.content_type!r}, not {JSON}; handle it as "
             "bytes, or give its class a codec"
         )
-    received = revision_of(message) if REVISION in message.headers else 1
-    known = 1
     try:
-        if has_revisions(kind):
-            known = known_revision(message, cls)
-        revisions = received, known
         if codec is not None and (codec.decode is not None or not codec.is_json):
             return _read_with_codec(codec, message, cls, revisions, exact=exact)
         payload = message.payload
@@ -87,7 +77,7 @@ def decode_event[T](message: Message, cls: type[T], max_bytes: int, *, exact: bo
             return _read(payload, message, cls, revisions, exact=exact)
         return _read_foreign(message, cls, revisions, max_bytes, exact=exact)
     except JSON_ERRORS as error:
-        raise _failure(message, cls, error, received, known) from error
+        raise _failure(message, cls, error) from error
 
 
 def _read[T](
@@ -96,7 +86,7 @@ def _read[T](
     """Read plain JSON. Unless `exact`, what does not fit the class is unwrapped or converted."""
     kind: Any = cls
     received, known = revisions
-    document = payload if received >= known else None
+    document = payload if received == known else None
     try:
         if document is None:
             data = upcast_data(reader(Any)(payload), message, cls, since=received, until=known)
@@ -106,8 +96,7 @@ def _read[T](
         parse = reader(kind, strict=False) if message.content_type == TEXT_FIELDS else reader(kind)
         return cast("T", parse(document))
     except JSON_ERRORS:
-        # A later revision waits for a worker that knows it.
-        if exact or received > known or message.content_type == TEXT_FIELDS:
+        if exact or message.content_type == TEXT_FIELDS:
             raise
         if (cloudevent := _cloudevent_for(cls, payload)) is not None:
             return _read(cloudevent.payload, message, cls, revisions)
@@ -127,15 +116,8 @@ def _cloudevent_for(cls: type, payload: bytes) -> Message | None:
     return unlabelled_event(Message(type="", payload=payload))
 
 
-def _failure(
-    message: Message, cls: type, error: Exception, received: int, known: int
-) -> Undecodable | UnknownType:
+def _failure(message: Message, cls: type, error: Exception) -> Undecodable:
     detail = type(error).__name__ if is_sensitive(message) else error
-    if received > known:
-        return UnknownType(
-            f"{message.type} has revision {received}, but {cls.__qualname__} has revision "
-            f"{known}: {detail}"
-        )
     names_fix = re.search(r"\b(as bytes|into=|codec|handler)", str(detail))
     fix = "" if names_fix or codec_of(cast("Any", cls)) or task_name(message.type) else OTHER_WAYS
     return Undecodable(f"{message.type} as {cls.__qualname__}: {detail}{fix}")

@@ -15,7 +15,7 @@ from postroom._internal.durations import Duration
 from postroom._internal.fast_init import draft_of
 from postroom._internal.logs import warn_once
 from postroom.chain import without_reserved_labels
-from postroom.codecs.revisions import REVISION
+from postroom.codecs.revisions import REVISION, known_revision
 from postroom.codecs.roundtrip import payload_of
 from postroom.codecs.serializers import codec_of, field_value
 from postroom.codecs.validation import check, check_fields
@@ -110,7 +110,7 @@ def encode_to(
     given_id = _given_id(options) if options else None
     message = _draft()
     message.type = declared.name
-    message.headers = _headers(options.get("headers"), declared)
+    message.headers = _headers(options.get("headers"), declared, type(event))
     message.payload = b"" if codec is not None else _json_of(event, cls, message.headers)
     message.content_type = "application/json" if codec is None else codec.content_type
     message.key = key if key is None or (codec is None and type(key) is str) else _key(key, codec)
@@ -329,7 +329,9 @@ def _text(option: str, value: object) -> str:
     raise InvalidMessage(f"{option} must be a string, a UUID or an int, not {type(value).__name__}")
 
 
-def _headers(headers: Mapping[str, str] | None, declared: MessageType) -> Mapping[str, str]:
+def _headers(
+    headers: Mapping[str, str] | None, declared: MessageType, cls: type
+) -> Mapping[str, str]:
     if not headers and declared.revision == 1 and not declared.sensitive:
         return NO_HEADERS
     if headers is not None and not isinstance(headers, Mapping):
@@ -341,6 +343,8 @@ def _headers(headers: Mapping[str, str] | None, declared: MessageType) -> Mappin
         made[FIELDS] = header_types_of(made[FIELDS])
     if declared.revision > 1:
         made[REVISION] = str(declared.revision)
+    elif REVISION in made and known_revision(cls, declared.name):
+        del made[REVISION]  # copied from another message; this one would wait for ever
     if declared.sensitive:
         made[SENSITIVE] = "true"
     return MappingProxyType(made)

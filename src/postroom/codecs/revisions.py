@@ -4,8 +4,17 @@ import re
 from functools import cache
 from typing import Any, get_origin
 
+from postroom.abilities.reserved_rows import NO_CLASS
 from postroom.errors import Undecodable, UnknownType
-from postroom.message import Message, Upcaster, message_type, upcasters
+from postroom.message import (
+    Message,
+    MessageType,
+    Upcaster,
+    declared_types,
+    is_protobuf,
+    message_type,
+    upcasters,
+)
 
 REVISION = "postroom-revision"
 """The header with the payload's revision; without it, the revision is 1."""
@@ -22,35 +31,57 @@ def revision_of(message: Message) -> int:
     return int(header)
 
 
-def known_revision(message: Message, cls: type) -> int:
-    """Return the revision that the class expects for the message's type.
+class UnknownRevision(UnknownType):
+    """The handler's class cannot read this revision. No rule of `errors` ends the wait."""
 
-    Revisions apply only to the class's own type names; any other type is not upcast.
-    """
-    declared = message_type(cls) if has_revisions(cls) else None
-    return 1 if declared is None or message.type not in declared.names else declared.revision
+    def __init__(self, reason: str, revision: int = 1) -> None:
+        super().__init__(reason)
+        self.revision = revision
+        """The lowest revision that another worker's class needs."""
+
+
+def known_revision(cls: Any, type_name: str) -> int | None:
+    """Return the class's revision; None unless its `@message` has this name or alias."""
+    declared = _declaration(cls)
+    return declared.revision if declared is not None and type_name in declared.names else None
 
 
 @cache
-def has_revisions(cls: Any) -> bool:
-    """Return whether the class declares a revision above 1."""
+def _declaration(cls: Any) -> MessageType | None:
     is_class = isinstance(get_origin(cls) or cls, type) and hasattr(cls, "__dict__")
-    declared = message_type(cls) if is_class else None
-    return declared is not None and declared.revision > 1
+    if not is_class or (is_protobuf(cls) and cls not in declared_types()):
+        return None
+    return message_type(cls)
+
+
+def revisions_of(message: Message, cls: Any) -> tuple[int, int]:
+    """Return the revisions from which and to which the payload must be upcast.
+
+    Raises UnknownRevision for a newer one, even if it fits: a renamed field would get its default.
+    """
+    received = revision_of(message)
+    known = known_revision(cls, message.type) or received
+    if received > known:
+        raise UnknownRevision(
+            f"{NO_CLASS}{received} of {message.type}: {cls.__qualname__} has revision {known}; "
+            "deploy the newer class",
+            received,
+        )
+    return received, known
 
 
 def upcast_data(data: object, message: Message, cls: type, *, since: int, until: int) -> object:
     """Return the message's data upcast from revision `since` to revision `until`.
 
-    Raises one of `JSON_ERRORS` if an upcaster rejects the data. Raises `UnknownType` if an
+    Raises one of `JSON_ERRORS` if an upcaster rejects the data. Raises `UnknownRevision` if an
     upcaster is missing, because another worker may have it.
     """
     steps = upcasters(cls)
     for revision in range(since, until):
         step = steps.get(revision)
         if step is None:
-            raise UnknownType(
-                f"{message.type} has revision {since} and {cls.__qualname__} has revision {until}, "
+            raise UnknownRevision(
+                f"{NO_CLASS}{since} of {message.type}: {cls.__qualname__} has revision {until}, "
                 f"but there is no upcaster from revision {revision}; write one: "
                 f"@upcast({cls.__qualname__}, from_revision={revision})"
             )

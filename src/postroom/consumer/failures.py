@@ -15,6 +15,7 @@ from postroom._internal.redact import without_credentials
 from postroom._internal.sensitive_errors import has_hidden_text, hide_text
 from postroom._printable import printable
 from postroom.abilities.reserved_rows import CANCELLED_BY, LEASE_LOST
+from postroom.codecs.revisions import UnknownRevision
 from postroom.connections.commit_guard import SAVEPOINT_HINT, EndedByHandler, needs_savepoint_hint
 from postroom.connections.outages import caused_by_setup, outage
 from postroom.connections.protocols import BEGIN_HINT
@@ -120,7 +121,7 @@ class FailurePolicy:
         """Return what to do about an error."""
         if isinstance(error, HandlerNeverEnded | EndedByHandler | CancelledByRequest):
             return "dead"
-        if isinstance(error, VersionGapError | AmbiguousError | RetryAfter):
+        if isinstance(error, VersionGapError | AmbiguousError | RetryAfter | UnknownRevision):
             return "retry"
         if isinstance(error, CodecUnavailable):
             return "pause"
@@ -144,6 +145,8 @@ class FailurePolicy:
         """Return the outcome of a failed attempt; attempts are numbered from 1."""
         if self.action(error) == "dead":
             return Dead(error=reason, blocks=self.park)
+        if isinstance(error, UnknownRevision):
+            return self._for_newer_worker(reason)
         outcome = self.retry.decide(attempt, reason, blocks=self.park)
         if isinstance(error, RetryAfter) and (
             isinstance(outcome, Retry) or not error.count_attempt
@@ -154,6 +157,10 @@ class FailurePolicy:
             return replace(outcome, delay=max(outcome.delay, longer))
         return outcome
 
+    def _for_newer_worker(self, reason: str) -> Retry:
+        delay = min(_UNKNOWN_TYPE_DELAY, self.retry.backoff.maximum)
+        return Retry(delay=delay, error=reason, attempted=False)
+
     def store(self, error: BaseException, attempt: int) -> Retry | Dead:
         """Return the outcome for a message stored in the inbox, which can wait indefinitely."""
         if isinstance(error, VersionGapError):
@@ -163,9 +170,7 @@ class FailurePolicy:
                 delay=_UNCOUNTED_RETRY_DELAY, error=f"{error}{_DATABASE_IS_UP}", attempted=False
             )
         if isinstance(error, UnknownType) and self.action(error) == "retry":
-            # A newer worker may know the type, so no attempt is counted.
-            delay = min(_UNKNOWN_TYPE_DELAY, self.retry.backoff.maximum)
-            return Retry(delay=delay, error=reason_of(error), attempted=False)
+            return self._for_newer_worker(reason_of(error))
         if not isinstance(error, RetryAfter | CancelledByRequest):
             return self.decide(error, attempt, _with_traceback(error))
         reason = reason_of(error)

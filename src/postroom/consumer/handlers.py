@@ -12,6 +12,7 @@ from postroom._internal.clock import check_span
 from postroom._internal.durations import Duration, to_timedelta
 from postroom._printable import printable
 from postroom.codecs.foreign import MAX_DECOMPRESSED
+from postroom.codecs.revisions import known_revision
 from postroom.codecs.serializers import codec_of
 from postroom.connections.call_scope import OpenCall, no_call_sessions
 from postroom.consumer.handler_functions import function_name, is_async, with_context
@@ -240,6 +241,11 @@ class Handlers:
         """Return the module of a task that is named after its function."""
         task = self.tasks.get(message_type)
         return None if task is None else task.module
+
+    def revision_of(self, message_type: str) -> int:
+        """Return the revision of the class that reads this type."""
+        classes = (entry.into for entry in self.matcher.handlers_of(message_type))
+        return min((known_revision(cls, message_type) or 1 for cls in classes), default=1)
 
     def type_of(self, message: Message) -> str:
         """Return the type for which the message's handler was registered."""

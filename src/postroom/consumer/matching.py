@@ -5,7 +5,7 @@ topic; and the destination, where a route has sent the message to another name t
 `Matcher.match` is the table "Which handler gets a message" of the manual, from top to bottom.
 """
 
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from typing import Literal, NamedTuple
 
 from postroom._internal.patterns import is_pattern, matches_glob, matches_pattern
@@ -68,6 +68,10 @@ class Matcher:
     def has_type(self, name: str) -> bool:
         """Return whether a handler has exactly this name."""
         return name in self._by_type
+
+    def handlers_of(self, name: str) -> Sequence[Registration]:
+        """Return the handlers with exactly this name; there are several if each has a topic."""
+        return self._by_type.get(name, ())
 
     def match(self, message: Message, *, by_origin: bool = False) -> Match | None:
         """Return None if no handler takes the message.

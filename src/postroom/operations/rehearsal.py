@@ -7,6 +7,7 @@ from functools import partial
 from typing import Literal
 
 from postroom._internal.patterns import check_globs, matches_glob
+from postroom.abilities.reserved_rows import NO_CLASS
 from postroom.abilities.skip_advice import ALL_TYPES, advice_by_type, rule_advice, title_and_type
 from postroom.abilities.workers import RuleStats
 from postroom.app.wiring import resources_of
@@ -346,7 +347,7 @@ class Rehearser:
         if error is not None:
             return ("ignored", None) if error.action == "ignore" else ("unidentified", error.reason)
         result, reason = await self._decode(consumer, message, None)
-        if is_skipped(consumer, result):
+        if is_skipped(consumer, result, reason):
             return "ignored", None
         key, content = (consumer.name, message.id), hash((message.type, message.payload))
         if key not in self._contents or not consumer.handlers.uses_inbox(message):
@@ -474,10 +475,10 @@ class Rehearser:
         return "ok", None
 
 
-def is_skipped(consumer: Consumer, result: Verdict) -> bool:
+def is_skipped(consumer: Consumer, result: Verdict, error: str | None = None) -> bool:
     """Return whether the consumer's `errors` ignore a message with this result."""
     rule = consumer.errors.get(UnknownType if result == "no_handler" else Undecodable)
-    return result != "ok" and rule == "ignore"
+    return result != "ok" and rule == "ignore" and NO_CLASS not in (error or "")
 
 
 def useless_rules(identifier: Identifier) -> list[RuleStats]:

@@ -129,7 +129,7 @@ FAILING = {
     "fraction": ({"number: int": "number: Decimal"}, {}, "at `$.number`"),
     "constraint": ({}, AS_MODEL | {"end: date": "end: date = Field(gt=date(2000, 1, 1))"}, "end ="),
     "two fields": ({}, {"#FIELD": END_AFTER_START}, "ends too early"),
-    "later revision": (REVISION_2, {}, "has revision 2"),
+    "later revision": (REVISION_2, {}, "no class reads revision 2"),
     "no upcaster": ({}, REVISION_2, "there is no upcaster from revision 1"),
     "topic": (
         route('topic="orders"'),

@@ -218,6 +218,7 @@ class AttemptStats:
                 last_error=handler.last_failure.error,
                 last_failed_id=handler.last_failure.message_id,
                 module=self._handlers.module_of(kind),
+                revision=self._handlers.revision_of(kind),
             )
             for kind, handler in self._by_type.items()
         ]

@@ -13,6 +13,7 @@ from postroom._internal.cache import BoundedCache
 from postroom._internal.logs import get_logger
 from postroom._printable import printable
 from postroom.broker import Delivery, Source
+from postroom.codecs.revisions import UnknownRevision
 from postroom.connections.outages import outage
 from postroom.consumer.attempts.active import ActiveTasks
 from postroom.consumer.attempts.admission import NOT_ADMITTED, Admission
@@ -326,7 +327,9 @@ class DeliveryProcessor:
         self, delivery: Delivery, error: BaseException, attempt: int
     ) -> Result | Locked | Unavailable:
         """Keep the delivery open for a retry that the broker would count, or let its key pass."""
-        is_uncounted = isinstance(error, RetryAfter) and not error.count_attempt
+        is_uncounted = isinstance(error, UnknownRevision) or (
+            isinstance(error, RetryAfter) and not error.count_attempt
+        )
         is_key_local = isinstance(delivery, IdentifiedDelivery) and not delivery.has_broker_key
         holds_key = is_key_local and self._holds_local_keys
         if is_uncounted or (holds_key and not isinstance(error, AmbiguousError)):

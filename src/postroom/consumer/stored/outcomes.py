@@ -6,6 +6,7 @@ from dataclasses import replace
 from postroom import events
 from postroom._derived_ids import REPROCESS
 from postroom._internal.cache import BoundedCache
+from postroom.codecs.revisions import UnknownRevision
 from postroom.consumer.attempts.admission import Admission
 from postroom.consumer.attempts.request import Attempt
 from postroom.consumer.attempts.shared import SharedParts
@@ -167,9 +168,10 @@ class RowOutcomes:
         attempt = entry.attempts + 1
         policy = self._policy.for_message(message, self._handlers)
         outcome = policy.store(error, attempt)
-        is_unknown = isinstance(error, UnknownType)
-        if is_unknown and isinstance(outcome, Retry) and await self._peers.have_handler(message):
-            outcome = replace(outcome, delay=min(outcome.delay, self._lease / 3))
+        if isinstance(error, UnknownType) and isinstance(outcome, Retry):
+            revision = error.revision if isinstance(error, UnknownRevision) else 1
+            if await self._peers.have_handler(message, revision):
+                outcome = replace(outcome, delay=min(outcome.delay, self._lease / 3))
         if isinstance(outcome, Dead):
             return await self._give_up(entry, outcome, may_have_committed=may_have_committed)
         if not isinstance(error, AmbiguousError):

@@ -298,7 +298,7 @@ class _ConsumerCheck:
     def _add_failure(
         self, contract: Contract, example: Message, verdict: Verdict, error: str
     ) -> None:
-        if is_skipped(self._consumer, verdict):
+        if is_skipped(self._consumer, verdict, error):
             self._add(example, "ignored", None)
             self._warn(
                 contract, "dropped", f"`errors` drops a message that it cannot read: {error}"
