@@ -120,6 +120,8 @@ class Kept:
     """None if it was not attempted yet; the row is then ready, even behind earlier rows."""
     attempts: int = 0
     """Failed attempts, including the latest."""
+    lane: int | None = None
+    """For a message without a key: its lane, in place of that of its id."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

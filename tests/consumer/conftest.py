@@ -82,6 +82,7 @@ class Billing:
             begin=begin,
             store=self.store,
             mode=options.pop("mode", "broker"),
+            concurrency=options.pop("concurrency", 8),
             retry=options.pop("retry", SHORT),
             observers=[self.events.append, *options.pop("observers", ())],
             **options,

@@ -36,6 +36,7 @@ from postroom.consumer.attempts.bottleneck import UsageWindow, find_bottleneck
 from postroom.consumer.attempts.request import Attempt
 from postroom.consumer.attempts.shared import SharedParts
 from postroom.consumer.attempts.stats import moments
+from postroom.consumer.concurrency import runs_in_sequence, slot_count
 from postroom.consumer.failures import CancelledByRequest, reason_of, warning
 from postroom.errors import StoreUnavailable
 from postroom.store import Store
@@ -268,13 +269,16 @@ class Heartbeat:
         usage = self._window.usage()
         pausing = self._running.pausing
         pausing_ids = () if state == "stopped" else pausing.current(self._running.attempts)
+        is_sequential = bool(attempts) and all(
+            runs_in_sequence(options, attempt.message) for attempt in attempts
+        )
         return Worker(
             name=self._name,
             consumer=options.name,
             host=socket.gethostname(),
             pid=os.getpid(),
             version=_version(),
-            concurrency=options.concurrency,
+            concurrency=1 if is_sequential else slot_count(options),
             state=state,
             started_at=moment(self._started),
             seen_at=now,

@@ -59,7 +59,7 @@ class ConsumerArguments(TypedDict, total=False):
     on_failover: Literal["continue", "pause"]
     ordered: bool
     versions: IgnoreStale | ParkGaps | None
-    concurrency: int
+    concurrency: int | None
     batch: int
     prefetch: int | None
     starts: int
@@ -136,8 +136,10 @@ class ConsumerOptions:
     versions: IgnoreStale | ParkGaps | None = None
     """How message versions are checked; by default they are not. With `IgnoreStale`, a version must
     be higher than its key's last one, and with `ParkGaps` it must be the next one."""
-    concurrency: int = 8
-    """The maximum number of handlers that run at once."""
+    concurrency: int | None = None
+    """The maximum number of handlers that run at once in one process. Set it if handlers lock the
+    shared rows that they read and then change. By default, handlers with a transaction run one at
+    a time, as do the keyless messages of a `source`, and up to eight other calls run at once."""
     batch: int = 1
     """The maximum number of messages per transaction. A batch takes the messages that have arrived
     and never waits for more. Its handlers share the state of that transaction, such as a
@@ -198,8 +200,8 @@ class ConsumerOptions:
         check_fields(self, SettingsError)
         if not self.name or "\0" in self.name:
             raise SettingsError("a consumer needs a name, without NUL")
-        ahead = 1 if self.prefetch is None else self.prefetch
-        if min(self.concurrency, self.batch, self.starts, ahead) < 1:
+        counts = self.concurrency, self.batch, self.starts, self.prefetch
+        if any(count is not None and count < 1 for count in counts):
             raise SettingsError("concurrency, batch, starts and prefetch must be at least 1")
         if self.broker is None and self.mode == "broker":
             raise SettingsError(

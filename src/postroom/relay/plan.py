@@ -38,8 +38,7 @@ def plan(entries: Sequence[Entry], *, suspects: Container[int], now: datetime, p
     stopped: set[str] = set()
     for entry in entries:
         message = entry.message
-        expected = lane_of(message.key, message.id)
-        if expected != entry.lane:
+        if message.key is not None and (expected := lane_of(message.key, "")) != entry.lane:
             result.misplaced.append((entry, expected))
         if entry.behind or (message.key in stopped and entry.seq not in suspects):
             result.hold.append(entry)

@@ -6,6 +6,7 @@ from typing import NamedTuple
 
 from postroom.abilities.workers import Bottleneck
 from postroom.consumer.attempts.stats import Success, Totals
+from postroom.consumer.concurrency import slot_count
 from postroom.consumer.handler_functions import is_async
 from postroom.consumer.options import ConsumerOptions
 from postroom.store import driver_of
@@ -91,16 +92,17 @@ def find_bottleneck(  # noqa: PLR0911 - one for each bottleneck
         return "deadlocks"
     if not _makes_progress(recent, options.batch):
         return None
-    is_full = usage.attempts >= _BUSY * options.concurrency
+    has_transactions = 2 * sum(success.has_transaction for success in recent) > len(recent)
+    slots = options.concurrency or (1 if has_transactions else slot_count(options))
+    is_full = usage.attempts >= _BUSY * slots
     # A batch takes several messages of a key even if there are many keys.
     has_full_batches = is_full and options.batch > 1
-    key_share = 0 if has_full_batches else _hot_key_share(recent, options.concurrency)
+    key_share = 0 if has_full_batches else _hot_key_share(recent, slots)
     is_key_busy = usage.attempts * key_share >= _BUSY / 2
     is_cpu_busy = usage.cores >= _BUSY_CPU
     if not is_full and (options.rate_limit or not (is_key_busy or is_cpu_busy)):
         return None
 
-    has_transactions = 2 * sum(success.has_transaction for success in recent) > len(recent)
     has_one_writer = has_transactions and driver_of(options.store) == "sqlite"
     is_serial = has_one_writer or is_key_busy
     has_spare_capacity = not (is_serial or is_cpu_busy)
@@ -139,7 +141,7 @@ def _gains_from_batches(usage: Usage, options: ConsumerOptions, *, is_serial: bo
     """Return whether the handlers' own time, which batches leave, allows twice the rate."""
     if options.batch > 1 or options.versions is not None:
         return False
-    parallel = 1 if is_serial else options.concurrency
+    parallel = 1 if is_serial else options.concurrency or 1
     is_quick = usage.handlers < min(usage.rate * _QUICK_HANDLER, parallel / 2)
     return is_quick and usage.cores < usage.rate * _QUICK_CPU
 

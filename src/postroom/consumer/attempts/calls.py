@@ -40,6 +40,7 @@ from postroom.consumer.attempts.deduplication import Progress
 from postroom.consumer.attempts.handler_threads import threads_of
 from postroom.consumer.attempts.parts import AttemptParts
 from postroom.consumer.attempts.request import Attempt, LeasedRow, StoredRow
+from postroom.consumer.concurrency import slot_count
 from postroom.consumer.contexts import AsyncCallContext, CallContext, CallState
 from postroom.consumer.derived import follow_up_ids, payload_limit, stalled_after
 from postroom.consumer.failures import LeaseLostError, warning
@@ -107,14 +108,15 @@ class Calls:
         self._outbox = parts.database.executor.sync_outbox
         self._sessions = call_sessions_of(options.begin) or options.handlers.app_sessions
         self._sync_scope: CallScope | None = None
-        self._threads = ThreadPool(options.concurrency, f"postroom-{options.name}-call")
-        self._run_sync_threads = ThreadPool(options.concurrency, f"postroom-{options.name}-sync")
+        self._slot_count = slots = slot_count(options)
+        self._threads = ThreadPool(slots, f"postroom-{options.name}-call")
+        self._run_sync_threads = ThreadPool(slots, f"postroom-{options.name}-sync")
         """Separate, or a sync handler would use up its timeout while it waits for a thread."""
         self._inbox = options.store if isinstance(options.store, InboxLookup) else None
         self._lookups = asyncio.Lock()
         self._awaiting_lookup: list[StoredRow] = []
         self._groups = options.store if isinstance(options.store, CallGroups) else None
-        self._max_without_slot = min(4 * options.concurrency, _MAX_WITHOUT_SLOT)
+        self._max_without_slot = min(4 * slots, _MAX_WITHOUT_SLOT)
         self.without_slot: set[Attempt] = set()
         """The calls that await their record and have freed their slot; a crash repeats them."""
         self._shared_record = SharedStep(self._record_together)
@@ -187,7 +189,7 @@ class Calls:
     def _free_slot_if_quick(self, attempt: Attempt) -> float:
         """In a backlog, let the next call start; return how long the record may wait for it."""
         is_quick = time.monotonic() - attempt.started < _QUICK
-        if not is_quick or attempt.backlog.waiting() < self._options.concurrency:
+        if not is_quick or attempt.backlog.waiting() < self._slot_count:
             return 0
         if len(self.without_slot) >= self._max_without_slot:
             return 0

@@ -17,6 +17,7 @@ from postroom.consumer.attempts.skips import Skips
 from postroom.consumer.attempts.stats import AttemptStats
 from postroom.consumer.attempts.stopped_messages import StoppedMessages
 from postroom.consumer.attempts.stopping import HandlerStopper
+from postroom.consumer.concurrency import slot_count
 from postroom.consumer.middleware import MiddlewareStack
 from postroom.consumer.options import ConsumerOptions
 from postroom.consumer.transactions.database import ConsumerDatabase
@@ -35,7 +36,7 @@ class AttemptParts:
         self.skips = Skips(options.name, lambda event: self.observers.emit(event))  # noqa: PLW0108
         self.observers: Observers = Observers([*options.observers, self.skips])
         self.rules = RuleCounts(options)
-        self.slots = asyncio.Semaphore(options.concurrency)
+        self.slots = asyncio.Semaphore(slot_count(options))
         """Each running handler holds one."""
         self.active = ActiveTasks()
         self.versions = VersionTracker(options.store, options.name, options.versions)

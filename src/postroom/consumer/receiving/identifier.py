@@ -189,19 +189,15 @@ class Identifier:
             identified.is_key_unknown = self._rules.is_key_unknown(message)
         else:
             identified.is_key_unknown = error.action != "ignore"
-        if identified.is_key_unknown:
-            if self._expects_keys:
-                self._rules.warn(
-                    "a message cannot be handled and its key is unknown, so later messages of that "
-                    "key may pass it",
-                    "correct what its error names; until then, `postroom pause` keeps the order",
-                )
-        elif error is None and self._reads_foreign_format and self._options.concurrency > 1:
-            self._warn_if_handled(
-                message,
-                "has no key, so it is handled concurrently and in no order",
-                "if the order matters, set or correct `key_from`, or declare the key in @message",
+        if identified.is_key_unknown and self._expects_keys:
+            self._rules.warn(
+                "a message cannot be handled and its key is unknown, so later messages of that "
+                "key may pass it",
+                "correct what its error names; until then, `postroom pause` keeps the order",
             )
+        elif error is None and (self._options.key_from or self._options.version_from):
+            fix = "set or correct `key_from`, or declare the key in @message"
+            self._warn_if_handled(message, "has no key", fix)
 
     def _warn_if_handled(self, message: Message, problem: str, fix: str) -> None:
         if self._handlers.find(message) is not None:

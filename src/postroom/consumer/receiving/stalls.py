@@ -12,6 +12,7 @@ from functools import partial
 from postroom.broker import Delivery
 from postroom.consumer.attempts.active import Job
 from postroom.consumer.attempts.shared import SharedParts
+from postroom.consumer.concurrency import slot_count
 from postroom.consumer.failures import warning
 from postroom.consumer.receiving.ack import Acknowledger
 from postroom.consumer.receiving.held import HeldDeliveries, may_return
@@ -44,7 +45,7 @@ class StallMonitor:
         self._active = parts.active
         self._running = parts.running
         per_handler = max(8, parts.options.batch * 2)
-        self._normal = parts.options.prefetch or parts.options.concurrency * per_handler
+        self._normal = parts.options.prefetch or slot_count(parts.options) * per_handler
         self.prefetch = self._normal
         """The window of this subscription, and of the next."""
         self._last_stall = 0.0

@@ -13,6 +13,7 @@ from datetime import datetime, timedelta
 from postroom.consumer.attempts.request import Attempt
 from postroom.consumer.attempts.shared import SharedParts
 from postroom.consumer.attempts.stats import moments
+from postroom.consumer.concurrency import slot_count
 from postroom.consumer.failures import TimeLimitError
 from postroom.outcome import Retry
 
@@ -31,7 +32,7 @@ class HungHandlers:
         self._lease = options.lease
         self._heartbeats = parts.peers
         self._running = parts.running
-        self._max_slots = max(options.concurrency // 2, 1)
+        self._max_slots = max(slot_count(options) // 2, 1)
         self.may_exist = bool(parts.stopper.limits) and len(options.handlers.names()) > 1
         """Whether a handler has a time limit, and another could use its slots."""
         self._postponed = Counter[str]()

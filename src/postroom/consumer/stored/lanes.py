@@ -48,7 +48,7 @@ class OccupiedLanes:
         The store gives away idle lanes first, which would leave a new peer without any work.
         """
         load = loads.get(self._route)  # a bool if it is unreachable, or its store knows no loads
-        if not isinstance(load, Load) or load is Load.STALLED or not self._ahead.ready:
+        if not isinstance(load, Load) or load is Load.STALLED or not self._ahead.waiting_keys:
             return ()
         return self._without_surplus(self._leases.lanes(self._route))
 

@@ -17,7 +17,7 @@ from postroom.abilities.workers import HandOver
 from postroom.consumer.attempts.request import Attempt
 from postroom.consumer.result import Unavailable
 from postroom.lane import Lane
-from postroom.message import Entry
+from postroom.message import Entry, Message
 from postroom.outcome import Dead, Outcome, Retry
 from postroom.relay.plan import EXPIRED
 
@@ -70,17 +70,28 @@ def stops_key(outcome: Outcome) -> bool:
 class ReadAhead:
     """Each row is queued, running or finished; keys with queued rows run in round-robin order."""
 
-    def __init__(self) -> None:
+    def __init__(self, is_sequential: Callable[[Message], bool] | None = None) -> None:
+        """Of the keys whose next message `is_sequential`, one transaction runs at a time."""
         self.rows: dict[int, Row] = {}
         """All rows, by seq."""
         self.queued = 0
         self.ready: OrderedDict[Key, None] = OrderedDict()
-        """The keys with queued rows and no running one."""
+        """The keys that may start now: they have queued rows and no running one."""
+        self.in_line: OrderedDict[Key, None] = OrderedDict()
+        """The keys that would be ready, if no other sequential key were ready or running."""
+        self._sequential: set[Key] = set()
+        """The sequential keys that are ready or running: one, or those of one batch."""
+        self._is_sequential = is_sequential
         self.running: dict[Key, tuple[Sequence[Row], deque[Row]]] = {}
         """By key: all rows that were taken together, and its own unfinished ones."""
         self.finished: dict[Row, Outcome] = {}
         self._queues: dict[Key, deque[Row]] = {}
         self._stopped: set[Key] = set()
+
+    @property
+    def waiting_keys(self) -> int:
+        """How many keys have queued rows and no running one."""
+        return len(self.ready) + len(self.in_line)
 
     def begin_read(self, lanes: Iterable[Lane]) -> set[int]:
         """Return the seqs that a read of these lanes must skip; reads must not overlap."""
@@ -98,12 +109,32 @@ class ReadAhead:
                 continue
             self.rows[row.entry.seq] = row
             self.queued += 1
-            queue = self._queues.get(key)
-            if queue is None:
-                queue = self._queues[key] = deque()
+            if key in self._queues:
+                self._queues[key].append(row)
+            else:
+                self._queues[key] = deque((row,))
                 if key not in self.running:
-                    self.ready[key] = None
-            queue.append(row)
+                    self._make_ready(key)
+
+    def _make_ready(self, key: Key) -> None:
+        if self._is_sequential and self._is_sequential(self._queues[key][0].entry.message):
+            self.in_line[key] = None
+            if not self._sequential:
+                self._admit_next()
+        else:
+            self.ready[key] = None
+
+    def _admit_next(self) -> Key:
+        key, _ = self.in_line.popitem(last=False)
+        self._sequential.add(key)
+        self.ready[key] = None
+        return key
+
+    def _end_turn(self, key: Key) -> None:
+        """Let the next sequential key start, once this one is neither ready nor running."""
+        self._sequential.discard(key)
+        if self.in_line and not self._sequential:
+            self._admit_next()
 
     def add_finished(self, row: Row, outcome: Outcome) -> None:
         """Add a row that needs no handler."""
@@ -128,6 +159,10 @@ class ReadAhead:
             del self.ready[key]
             if not queue:
                 del self._queues[key]
+            if self.in_line and key in self._sequential and len(taken) < limit:
+                head = self._queues[next(iter(self.in_line))][0]
+                if may_share(head):
+                    self.ready.move_to_end(self._admit_next(), last=False)
         for row in taken:
             row.is_running = True
         self.queued -= len(taken)
@@ -153,8 +188,9 @@ class ReadAhead:
             self.abort(key)
         elif not rows:
             del self.running[key]
+            self._end_turn(key)
             if key in self._queues:
-                self.ready[key] = None
+                self._make_ready(key)
 
     def abort(self, key: Key) -> None:
         """Drop a running key's unfinished rows, none of which is in a handler."""
@@ -168,6 +204,9 @@ class ReadAhead:
         """Drop and return the key's queued rows; they stay ready in the store."""
         self._stopped.add(key)
         self.ready.pop(key, None)
+        self.in_line.pop(key, None)
+        if key not in self.running:
+            self._end_turn(key)
         rows = self._queues.pop(key, ())
         self.queued -= len(rows)
         self.remove(rows)
@@ -194,6 +233,8 @@ class ReadAhead:
         self.rows.clear()
         self.finished.clear()
         self.ready.clear()
+        self.in_line.clear()
+        self._sequential.intersection_update(self.running)
         self._queues.clear()
         self.queued = 0
 

@@ -8,6 +8,7 @@ from typing import NamedTuple
 
 from postroom._printable import printable
 from postroom.consumer.attempts.shared import SharedParts
+from postroom.consumer.concurrency import slot_count
 from postroom.consumer.failures import warning
 from postroom.consumer.stored.read_ahead import ReadAhead, Row
 from postroom.lane import LANES, Lane
@@ -57,7 +58,8 @@ class ReadPlanner:
         self._options = options = parts.options
         self._ahead = ahead
         self._max_read_bytes = limits.max_batch_bytes
-        self._slots = options.concurrency * options.batch
+        self._handlers = slot_count(options)
+        self._slots = self._handlers * options.batch
         self._min_size = max(LANES, 2 * self._slots)
         self._size = self._min_size
         self._sized_at = -math.inf
@@ -75,7 +77,7 @@ class ReadPlanner:
     def is_low(self) -> bool:
         """Whether the handlers are about to run out of rows."""
         has_few_rows = self._ahead.queued < max(self._slots, self._size // 4)
-        has_few_keys = len(self._ahead.ready) < self._options.concurrency
+        has_few_keys = self._ahead.waiting_keys < self._handlers
         return has_few_rows or has_few_keys
 
     def adapt_size(self, finished: int) -> None:

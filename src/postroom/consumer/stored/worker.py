@@ -32,6 +32,7 @@ from postroom.abilities.workers import INTERRUPTED, running_in
 from postroom.consumer.attempts.admission import NOT_ADMITTED, Admission, RateToken, Slot
 from postroom.consumer.attempts.request import Attempt, LeasedRow
 from postroom.consumer.attempts.shared import SharedParts
+from postroom.consumer.concurrency import runs_in_sequence, slot_count
 from postroom.consumer.derived import stalled_after
 from postroom.consumer.failures import reason_of
 from postroom.consumer.rate_limit import RateLimit, RateLimiter
@@ -104,7 +105,9 @@ class InboxWorker(RouteWorker):
         if isinstance(consumer.rate_limit, RateLimit) and isinstance(store, TokenBuckets):
             self._limiter = RateLimiter(store, consumer.name, consumer.rate_limit)
 
-        self._ahead = ReadAhead()
+        self._slot_count = slot_count(consumer)
+        has_spare_slots = consumer.concurrency is None and self._slot_count > 1
+        self._ahead = ReadAhead(partial(runs_in_sequence, consumer) if has_spare_slots else None)
         self._lanes = OccupiedLanes(parts, leases, self._ahead)
         leases.retained = self._lanes.retained
         self._reads = ReadPlanner(parts, self._ahead, leases, options)
@@ -123,7 +126,7 @@ class InboxWorker(RouteWorker):
         self._tasks: set[asyncio.Task[None]] = set()
         # The slots are first come, first served, and many deliveries may be waiting for them.
         competes = consumer.broker is not None and consumer.mode != "store-first"
-        self._max_tasks = consumer.concurrency * (8 if competes else 1)
+        self._max_tasks = self._slot_count * (8 if competes else 1)
         self._settle_at = math.inf
         self._settle_overdue_at = math.inf
         self._settle_timer: asyncio.TimerHandle | None = None
@@ -160,13 +163,12 @@ class InboxWorker(RouteWorker):
         """Whether another stored message could start here soon."""
         if self._peers.are_preferred(self.sweeper.now):
             return Load.STALLED
-        if not self._slots.locked():
+        if not (self._slots.locked() or self._ahead.in_line):
             return Load.AVAILABLE
         running = self._running
         # A slot without an attempt waits for a token, as it would in any other process.
-        is_stalled = len(running.stalled()) >= max(
-            len(running.attempts), self._consumer.concurrency
-        )
+        slots = self._slot_count if self._slots.locked() else 1
+        is_stalled = len(running.stalled()) >= max(len(running.attempts), slots)
         return Load.STALLED if is_stalled else Load.BUSY
 
     async def round(self) -> Step:
@@ -560,7 +562,7 @@ class InboxWorker(RouteWorker):
         def demand() -> int:
             if not self._may_take():
                 return 0
-            free_slots = max(self._consumer.concurrency - len(self._ahead.running), 1)
+            free_slots = max(self._slot_count - len(self._ahead.running), 1)
             return min(len(self._ahead.ready) + has_message, free_slots)
 
         try:

@@ -19,6 +19,7 @@ from postroom.abilities.store_extensions import CallGroups
 from postroom.connections.asyncpg import checked_commit
 from postroom.connections.detect import SUPPRESSED
 from postroom.connections.outages import conflict
+from postroom.consumer.concurrency import slot_count
 from postroom.consumer.options import ConsumerOptions
 from postroom.consumer.transactions.checks import (
     MISMATCH,
@@ -88,6 +89,7 @@ class CommitCheck:
         self._free_ids: list[str] = []
         self._numbers = count(1)
         self._options = options
+        self._slot_count = slot_count(options)
         self._store_sees_inbox = False
         self._lookup = SharedStep(self._are_marked)
 
@@ -159,7 +161,7 @@ class CommitCheck:
             if test_row is not None:
                 return not await self._dry_run(test_row)
             linger = 0.0
-            if backlog.waiting() >= self._options.concurrency:
+            if backlog.waiting() >= self._slot_count:
                 backlog.free_slot()
                 linger = _GROUP_SECONDS
             alone = partial(self._are_marked, [inbox_ids])

@@ -7,6 +7,7 @@ import time
 from collections import defaultdict
 from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 from contextlib import AbstractAsyncContextManager, nullcontext, suppress
+from dataclasses import replace
 from datetime import UTC, datetime, timedelta
 from typing import cast
 
@@ -26,6 +27,7 @@ from postroom.connections.outages import (
     outage,
     wrong_server,
 )
+from postroom.consumer.concurrency import orders_keyless
 from postroom.consumer.failures import (
     inbox_error,
     pause_reason,
@@ -227,7 +229,12 @@ class ConsumerDatabase:
         An error other than an outage is caused by the messages: the database rejected their values
         twice, and accepted those of a probe in between.
         """
-        return await self._try_twice(lambda: self.write(self._options.store.keep(rows)))
+        return await self._try_twice(lambda: self.write(self._keep(rows)))
+
+    def _keep(self, rows: Sequence[Kept]) -> Statement:
+        if orders_keyless(self._options):  # a lane is read in order, by one process
+            rows = [replace(row, lane=0) if row.message.key is None else row for row in rows]
+        return self._options.store.keep(rows)
 
     async def store_deliveries(self, rows: Sequence[Kept], *, after: Sequence[Kept] = ()) -> None:
         """Store messages like `store_messages`, and emit `Skipped` for each that is not new.
@@ -247,7 +254,7 @@ class ConsumerDatabase:
         A statement returns only a count. If that leaves the types open, a transaction that is
         rolled back stores them type by type; committing that would change their order.
         """
-        keep = self._options.store.keep
+        keep = self._keep
         types: list[str] | None = None
 
         async def store(transaction: Transaction) -> list[str]:

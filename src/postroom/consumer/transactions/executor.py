@@ -44,6 +44,7 @@ from postroom.connections.interrupts import (
 )
 from postroom.connections.outages import outage, tag_commit_error, too_many_connections
 from postroom.connections.transaction import join, join_async
+from postroom.consumer.concurrency import slot_count
 from postroom.consumer.contexts import AsyncContext, Context
 from postroom.consumer.derived import derives_ids, follow_up_ids
 from postroom.consumer.failures import warning
@@ -97,7 +98,7 @@ class Executor:
         """Whether no handler runs in `begin`, which may then be of the other kind."""
         self._is_async = True in kinds if kinds else any(map(is_async, options.handlers))
         # Spare threads for the consumer's own writes, which must not wait for slow handlers.
-        self._threads = ThreadPool(options.concurrency + 2, f"postroom-{options.name}")
+        self._threads = ThreadPool(slot_count(options) + 2, f"postroom-{options.name}")
         self._queue = ConnectionQueue(self._warn_of_limit)
 
     async def run[T](

@@ -14,6 +14,7 @@ from postroom import events
 from postroom._internal.cache import BoundedCache
 from postroom._observers import Observers
 from postroom.abilities.reserved_rows import LOCK_ADVICE, LOCKED
+from postroom.consumer.concurrency import slot_count
 from postroom.consumer.options import ConsumerOptions
 from postroom.consumer.transactions.executor import Interruptible, Transaction
 from postroom.errors import HandlerTimeout
@@ -64,7 +65,7 @@ class LockWaits:
         """Stored messages that a peer may still handle; an evicted one may wait without a limit."""
         self._running: dict[object, float] = {}
         """The start times of the consumer's own statements; handler threads change it too."""
-        self._max_exempt = options.concurrency // 2
+        self._max_exempt = max(slot_count(options) // 2, 1)
         """How many writes may outlast the limit, so that a slow database still makes progress."""
         self._timer_covers = -math.inf
         """Writes that start before this time share the last timer."""

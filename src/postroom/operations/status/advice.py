@@ -9,6 +9,7 @@ from postroom.message import State
 from postroom.operations.groups import consumer_of_group
 from postroom.operations.notices import Notice
 from postroom.operations.sources import Sources
+from postroom.operations.status.attempts import SET_CONCURRENCY
 from postroom.operations.status.model import ConsumerStatus, Status
 
 CODE = "backlog_advice"
@@ -18,10 +19,10 @@ _IDLE_AFTER = timedelta(seconds=5)
 _PARTITIONED = frozenset({"amqp", "kafka", "nats", "redis"})
 _ADVICE: Mapping[Bottleneck, str] = {
     "transactions": "Most of its time goes to one transaction per message: set `batch=100`, if its "
-    "handlers may share a transaction. If different keys update the same rows, also set "
-    "`concurrency=1`, or the batches deadlock",
+    "handlers may share a transaction. If different keys update the same rows, leave out "
+    "`concurrency`, or the batches deadlock",
     "deadlocks": "Its batches deadlock or conflict, because they update the same rows: run one at "
-    "a time, with `concurrency=1` in one process, or remove `batch`",
+    "a time, in one process without `concurrency`, or remove `batch`",
     "concurrency": "Its handlers mostly wait, and no more may start: raise `concurrency` from "
     "{concurrency} to {raised}, unless they wait for a lock or an overloaded server. Handlers with "
     "a transaction need a pool of that size",
@@ -61,6 +62,8 @@ def _advice(inbox: ConsumerStatus, status: Status, sources: Sources) -> str | No
 
     concurrency = min(worker.concurrency for worker in workers if worker.bottleneck == bottleneck)
     advice = _ADVICE[bottleneck].format(concurrency=concurrency, raised=4 * concurrency)
+    if bottleneck == "concurrency" and concurrency == 1:
+        advice = f"Its handlers mostly wait, and run one at a time: {SET_CONCURRENCY}"
     if 2 * partitioned > waiting and bottleneck not in ("key", "write_lock"):
         if idle := sum(_is_idle(worker, status.at) for worker in workers):
             standbys = (

@@ -15,6 +15,9 @@ from postroom.operations.status.model import UNSENT, ConsumerStatus, RouteStatus
 from postroom.operations.status.problems import ProblemCode, StatusFinding
 from postroom.store import Query, Store
 
+SET_CONCURRENCY = (
+    "set `concurrency=8`, if its handlers lock the shared rows that they read and then change"
+)
 _SAMPLED = 100
 """How many rows are read, besides the running ones, to find the oldest that waits."""
 

@@ -31,7 +31,7 @@ from postroom.operations.groups import consumer_of_group
 from postroom.operations.notices import counted
 from postroom.operations.running import RunningMessage, pausing_messages
 from postroom.operations.sources import Sources
-from postroom.operations.status.attempts import is_within_own_limit
+from postroom.operations.status.attempts import SET_CONCURRENCY, is_within_own_limit
 from postroom.operations.status.model import ConsumerStatus, Status
 from postroom.operations.status.problems import ProblemCode, StatusFinding
 
@@ -224,6 +224,9 @@ def _stall_finding(
             "if the handler may take that long, give it a `timeout` or `time_limit`; if it hangs, "
             "make its message a dead letter"
         )
+        if all(worker.concurrency == 1 for worker in inbox.workers if worker.is_alive):
+            problem += ", and its handlers run one at a time"
+            fix = f"to run other keys beside a slow handler, {SET_CONCURRENCY}; {fix}"
         command = _cancel(inbox, oldest.message_id, sources)
     else:
         problem += ". No handler has started"

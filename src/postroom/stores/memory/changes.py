@@ -159,7 +159,8 @@ class Changes:
         entry = _new(route, message, now)
         if kept.outcome is not None:
             entry = applied(entry, kept.outcome, now)
-        self._add(replace(entry, attempts=kept.attempts))
+        lane = entry.lane if kept.lane is None else kept.lane
+        self._add(replace(entry, attempts=kept.attempts, lane=lane))
         return 1
 
     def start(self, consumer: str, message_id: str, attempt: int, most: int) -> int:

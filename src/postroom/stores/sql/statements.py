@@ -161,6 +161,7 @@ def _kept_row(kept: Kept) -> Values:
     return {
         **new_row(Addressed(inbox_route(kept.consumer), kept.message), 0),
         **message_mark(kept.consumer, kept.message.id),
+        **({} if kept.lane is None else {"lane": kept.lane}),
         "state": state,
         "blocks": blocks,
         "attempts": kept.attempts,
