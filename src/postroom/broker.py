@@ -305,6 +305,15 @@ class SourceReader(Protocol):
 
 
 @runtime_checkable
+class OrderOptional(Protocol):
+    """For a broker that keeps keys in order by letting only one process read (optional)."""
+
+    def set_ordered(self, group: str, *, ordered: bool) -> None:
+        """Let all of the group's later subscriptions read at once, unless `ordered`. No I/O."""
+        ...
+
+
+@runtime_checkable
 class FieldCarrier(Protocol):
     """For a broker that can send some of `Message.broker_fields` (optional)."""
 
@@ -484,8 +493,6 @@ class QueueStatus:
     ready_by_partition: Sequence[int] = field(default=(), compare=False, repr=False)
     """Set if no count includes what subscribers have prefetched. Each delivery then has its index
     in the attribute `partition_index`."""
-    redelivery_delay: timedelta = field(default=timedelta(0), compare=False, repr=False)
-    """How long until a dead subscriber's messages return, if later ones can overtake them."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

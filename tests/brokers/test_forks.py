@@ -31,7 +31,7 @@ def member_names(broker, topic, state):
 
 @pytest.mark.parametrize("state", ["created", "opened", "used"])
 def test_redis_workers_have_their_own_names(one_redis_url, prefix, state):
-    broker = RedisBroker(one_redis_url, prefix=prefix, declare=True, single_active_consumer=True)
+    broker = RedisBroker(one_redis_url, prefix=prefix, declare=True)
 
     names = member_names(broker, TOPIC, state)
 

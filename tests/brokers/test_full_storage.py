@@ -101,7 +101,7 @@ async def test_a_nats_retry_returns(url, client):
 
 async def test_a_single_active_redis_consumer_starts(serve):
     server = serve()
-    broker = await opened(RedisBroker(server.url, single_active_consumer=True))
+    broker = await opened(RedisBroker(server.url))
     await outcome(broker, message("a", topic=TOPIC))
     await ask(server.url, "CONFIG", "SET", "maxmemory", 1)
 

@@ -37,7 +37,8 @@ LAYOUTS = [
     "rabbitmq partitions=4",
     "redis",
     "redis partitions=4",
-    "redis single_active_consumer=true",
+    "redis single_active_consumer=false",
+    "nats",
     "nats partitions=4",
 ]
 

@@ -64,10 +64,8 @@ _STOPPED = (
     _WINDOWS_CTRL_C,
 )
 """The exit codes after a stop request, also of a worker that was still starting."""
-_PARTITIONS = "add partitions=12 to the broker's URL and run `postroom topology --apply`"
 _ORDER_FIXES = {
-    "nats": _PARTITIONS,
-    "redis": _PARTITIONS,
+    "redis": "remove single_active_consumer=false",
     "amqp": "use queues without single_active_consumer=false",
     "servicebus": "use subscriptions without sessions=false",
     "sqs": "use FIFO queues, without fifo=false",
@@ -243,12 +241,13 @@ def require_shareable(host: AnyApp, consumers: Sequence[AnyConsumer], *, unorder
                 f"workers with the same {option} would remove each other from their group",
                 fix="remove it, or leave out --workers and give each process its own value",
             )
-        if broker is not None and not unordered and not broker.features.ordered_by_key:
+        needs_order = sample.ordered and not unordered
+        if broker is not None and needs_order and not broker.features.ordered_by_key:
             fix = _ORDER_FIXES.get(broker.name, "leave out --workers")
             raise InvalidUsage(
                 f"several workers would reorder the messages of consumer {sample.name!r}: "
                 f"with this URL, {broker.name} delivers a key to several processes at once",
-                fix=f"{fix}, or pass --unordered if the order does not matter",
+                fix=f"{fix}, or give the consumer ordered=False if the order does not matter",
             )
 
 

@@ -2,8 +2,8 @@
 
 Order services put a message with each order. The consumers shipping and billing write one effect
 row for it, each in its own database. Orders and effects are numbered per customer under a row lock,
-so the numbers record commit order. Order is checked at the consumers, or on NATS without partitions
-in the stream. The brokers' duplicate detection is off or minimal, so that duplicates reach the
+so the numbers record commit order. Order is checked at the consumers, or in the broker if its URL
+gives order up. The brokers' duplicate detection is off or minimal, so that duplicates reach the
 inbox.
 
 An observer counts events, and sends SIGKILL or SIGSTOP to its own process at the n-th event of a

@@ -1,7 +1,7 @@
 """Find the groups that another database's consumer of the same name also reads.
 
 On RabbitMQ, standby subscribers are visible only with `?management=`, and a group without
-partitions counts none. SQS, Service Bus and NATS without partitions report no subscribers.
+partitions counts none. SQS, Service Bus and NATS with `ordered=False` report no subscribers.
 """
 
 from collections.abc import AsyncIterator, Sequence

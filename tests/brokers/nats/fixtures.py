@@ -18,6 +18,8 @@ from tests.support.nats import Sandbox, sandbox
 
 TIMEOUT = timedelta(seconds=10)
 SHORT = timedelta(seconds=1)
+LEASES = 1
+"""The records that a group's leases take in the stream of failed attempts."""
 SOON = timedelta(milliseconds=50)
 KIND = "shop.order-placed"
 

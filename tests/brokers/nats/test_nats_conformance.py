@@ -38,8 +38,9 @@ class TestNats(NatsFaults, BrokerSuite):
         """Say no more of what its consumers have in hand."""
         assert isinstance(broker, NatsBroker)
         for subscription in broker._subscriptions:
-            for task in subscription._tasks:
-                task.cancel()
+            for one in (subscription, *subscription._readers.values()):
+                for task in one._tasks:
+                    task.cancel()
 
 
 del BrokerSuite  # its tests run in the class above

@@ -14,6 +14,7 @@ from postroom.brokers.nats import NatsBroker
 from postroom.errors import BrokerUnavailable, DeliveryLost
 from postroom.lab.servers.proxy import Proxy
 from tests.brokers.nats.fixtures import (
+    LEASES,
     SOON,
     Client,
     broker,
@@ -89,11 +90,11 @@ async def test_a_count_is_dropped_when_its_message_is_done(
     async with broker.subscribe([topic], group="billing", prefetch=2) as box:
         for _ in range(2):
             await (await receive(box)).retry(SOON, "not yet")
-        assert await jetstream.count(f"{jetstream.stream}-tries") == 2
+        assert await jetstream.count(f"{jetstream.stream}-tries") == 2 + LEASES
         await (await receive(box)).ack()
         await (await receive(box)).reject("never")
 
-    assert await jetstream.count(f"{jetstream.stream}-tries") == 0
+    assert await jetstream.count(f"{jetstream.stream}-tries") == LEASES
 
 
 async def test_a_count_of_a_stream_that_is_no_more_means_nothing(

@@ -9,7 +9,7 @@ import pytest
 from postroom.errors import BrokerUnavailable, RefusedForNow
 from postroom.lab.servers.nats import NatsServer
 from postroom.message import new_id_text
-from tests.brokers.nats.fixtures import kinds, message, outcome
+from tests.brokers.nats.fixtures import LEASES, kinds, message, outcome
 from tests.brokers.nats.own_server import TOPIC, Client, client, opened, own, running, server
 from tests.brokers.timing import NEVER
 from tests.support.certificates import certificates
@@ -82,7 +82,7 @@ async def test_the_rights_that_the_page_names_are_enough_for_a_consumer(client: 
             await again.reject("poison")
 
         assert [one.reason for one in await admin.dead_letters("billing")] == ["poison"]
-        assert await Sandbox(server.url, "postroom", TOPIC).count("postroom-tries") == 0
+        assert await Sandbox(server.url, "postroom", TOPIC).count("postroom-tries") == LEASES
 
 
 @pytest.mark.usefixtures("own")

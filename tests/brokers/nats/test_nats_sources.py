@@ -271,9 +271,10 @@ async def test_the_permissions_of_the_old_consumer_are_enough(client):
             assert await acknowledge(deliveries, 1) == b"1"
 
 
-@pytest.mark.parametrize("partitions", [None, 1])
-async def test_an_overdue_delivery_is_revoked_only_with_later_ones(client, jetstream, partitions):
-    broker = client(partitions=partitions)
+@pytest.mark.parametrize("ordered", [False, True])
+async def test_an_overdue_delivery_is_revoked_only_with_later_ones(client, jetstream, ordered):
+    broker = client()
+    broker.set_ordered("billing", ordered=ordered)
     await broker.open()
     await broker.apply_topology({"billing": [jetstream.topic]})
     await outcome(broker, *(message(name, topic=jetstream.topic, key="k") for name in "ab"))
@@ -281,8 +282,8 @@ async def test_an_overdue_delivery_is_revoked_only_with_later_ones(client, jetst
     async with subscribe(broker) as deliveries:
         overdue, later = await receive(deliveries), await receive(deliveries)
         overdue._extended_at -= 60
-        assert overdue.is_revoked == bool(partitions)
+        assert overdue.is_revoked == ordered
         with pytest.raises(DeliveryLost):
             await overdue.release()
 
-        assert later.is_revoked == bool(partitions)
+        assert later.is_revoked == ordered

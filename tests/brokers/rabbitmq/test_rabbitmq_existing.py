@@ -210,9 +210,11 @@ async def test_readers_take_over_one_at_a_time_and_in_order(
     assert "out of order" not in caplog.text
 
 
-async def test_a_queue_can_be_shared(connect, rabbit, theirs):
+@pytest.mark.parametrize("by_url", [False, True])
+async def test_a_queue_can_be_shared(connect, rabbit, theirs, by_url):
     await fill(rabbit, theirs, 2)
-    broker = await connect({"queue": theirs}, single_active_consumer=False)
+    broker = await connect({"queue": theirs}, single_active_consumer=not by_url)
+    broker.set_ordered("billing", ordered=by_url)
 
     async with old_consumer(rabbit.url, theirs, prefetch=1), subscribe(broker) as deliveries:
         assert await handle(deliveries, 1) == [1]

@@ -16,6 +16,7 @@ from urllib.parse import urlsplit
 import pytest
 
 from postroom.broker import Delivery
+from postroom.brokers.partitioned import PartitionedSubscription
 from postroom.brokers.redis import RedisBroker
 from postroom.brokers.redis.protocol import command
 from postroom.errors import BrokerError, BrokerUnavailable
@@ -158,6 +159,25 @@ async def billing(broker: RedisBroker, prefetch: int = 10) -> AsyncIterator[Box]
     """Receive for the group billing."""
     async with broker.subscribe([TOPIC], group="billing", prefetch=prefetch) as box:
         yield box
+
+
+async def freeze(broker: RedisBroker) -> None:
+    """Stop its reads, heartbeats and leases, as in a hung process."""
+    for subscription in broker._subscriptions:
+        if not isinstance(subscription, PartitionedSubscription):
+            await subscription.freeze()
+            continue
+        for task in subscription._tasks:
+            task.cancel()
+        for reader in subscription._readers.values():
+            await reader.freeze()
+            reader._heartbeat_at += 60  # it can be newer than the last renewal of the lease
+
+
+async def heartbeat(broker: RedisBroker) -> None:
+    """Send the next heartbeat of its only reader now."""
+    [subscription] = broker._subscriptions
+    await subscription._readers[0]._heartbeat()
 
 
 async def holders(url: str, prefix: str) -> dict[str, int]:

@@ -12,7 +12,7 @@ from postroom.broker import Broker
 from postroom.brokers.redis import RedisBroker
 from postroom.testing.conformance.broker_suite import BrokerSuite
 from tests.brokers.redis.faults import RedisFaults
-from tests.brokers.redis.fixtures import forget
+from tests.brokers.redis.fixtures import forget, freeze
 from tests.brokers.repeated_cases import CORE_TESTS, LATE_ANSWERS, SLOW_CASES
 
 
@@ -21,7 +21,7 @@ class RedisSuite(RedisFaults, BrokerSuite):
 
     missing_stream: Literal["refuse", "create"] = "refuse"
     delete_acked = False
-    single_active_consumer = False
+    single_active_consumer = True
     delivery_lease = timedelta(seconds=1)
 
     @pytest.fixture(autouse=True)
@@ -48,8 +48,7 @@ class RedisSuite(RedisFaults, BrokerSuite):
     async def sever(self, broker: Broker) -> None:
         """Freeze its consumers."""
         assert isinstance(broker, RedisBroker)
-        for subscription in broker._subscriptions:
-            await subscription.freeze()
+        await freeze(broker)
 
 
 @pytest.mark.soak_cases(*LATE_ANSWERS, *SLOW_CASES)
@@ -71,10 +70,10 @@ class TestStreamsMadeByPublishing(RedisSuite):
 
 
 @pytest.mark.soak_except(*CORE_TESTS)
-class TestSingleActiveConsumer(RedisSuite):
-    """One consumer of a group receives, and every key keeps its order."""
+class TestUnordered(RedisSuite):
+    """All consumers of a group receive."""
 
-    single_active_consumer = True
+    single_active_consumer = False
 
 
 del RedisSuite, BrokerSuite  # their tests run in the classes above

@@ -35,6 +35,7 @@ async def test_both_sides_follow_a_failover_behind_one_endpoint(client, serve):
     await until(lambda: says(old, b"state=online"))
     with Proxy("127.0.0.1", old.port) as endpoint:
         broker = await prepared(client, f"redis://127.0.0.1:{endpoint.port}")
+        broker.set_ordered("billing", ordered=False)  # an only reader may follow without an error
         await outcome(broker, message("a"))
         async with billing(broker) as box:
             await receive(box)
@@ -48,6 +49,7 @@ async def test_both_sides_follow_a_failover_behind_one_endpoint(client, serve):
         assert "deleted" not in caught.value.reason
         assert kinds(await outcome(broker, message("b"))) == [BrokerUnavailable]
         assert await outcome(broker, message("b")) == [None]
+        broker.set_ordered("billing", ordered=True)
         async with billing(broker) as box:
             assert await drain(box, 2) == ["a", "b"]
 

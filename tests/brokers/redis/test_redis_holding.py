@@ -33,6 +33,8 @@ async def test_a_slow_consumer_that_lives_is_not_robbed(
     client: Client, redis_url: str, prefix: str
 ) -> None:
     slow, quick = await prepared(client, redis_url), await prepared(client, redis_url)
+    for worker in (slow, quick):
+        worker.set_ordered("billing", ordered=False)
     async with billing(slow, prefetch=2) as box:
         assert await outcome(slow, message("a"), message("b"), message("c")) == [None] * 3
         delivery = await receive(box)
@@ -53,7 +55,7 @@ async def test_a_slow_consumer_that_lives_is_not_robbed(
 async def test_what_a_killed_process_had_comes_to_another(
     client: Client, redis_url: str, prefix: str
 ) -> None:
-    broker = await prepared(client, redis_url)
+    broker = await prepared(client, redis_url, single_active_consumer=False)
     assert await outcome(broker, message("a"), message("b")) == [None] * 2
     async with client_process(redis_url, prefix) as process:
         assert await said(process) == "a"
@@ -69,7 +71,7 @@ async def test_what_a_killed_process_had_comes_to_another(
 async def test_a_process_that_was_frozen_hands_out_nothing_that_others_have(
     client: Client, redis_url: str, prefix: str
 ) -> None:
-    broker = await prepared(client, redis_url)
+    broker = await prepared(client, redis_url, single_active_consumer=False)
     assert await outcome(broker, *map(message, "abc")) == [None] * 3
     async with client_process(redis_url, prefix) as process:
         assert await said(process) == "a"
@@ -88,7 +90,7 @@ async def test_a_process_that_was_frozen_hands_out_nothing_that_others_have(
 async def test_a_single_consumer_hands_over_in_order_when_it_is_killed(
     client: Client, redis_url: str, prefix: str
 ) -> None:
-    broker = await prepared(client, redis_url, single_active_consumer=True)
+    broker = await prepared(client, redis_url)
     assert await outcome(broker, *map(message, "abcde")) == [None] * 5
     async with client_process(redis_url, prefix, how="single") as process:
         assert await said(process) == "a"
@@ -110,7 +112,7 @@ async def test_a_server_without_memory_hands_out_what_it_has(
 ) -> None:
     """Nobody else could make room: the one consumer goes on to be the one that receives."""
     server = serve()
-    broker = await prepared(client, server.url, single_active_consumer=True)
+    broker = await prepared(client, server.url)
     assert await outcome(broker, *map(message, "ab")) == [None] * 2
     async with billing(broker, prefetch=1) as box:
         first = await receive(box)

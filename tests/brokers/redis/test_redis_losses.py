@@ -20,6 +20,8 @@ from tests.brokers.redis.fixtures import (
     billing,
     broker,
     forgotten_scripts,
+    freeze,
+    heartbeat,
     holders,
     message,
     outcome,
@@ -32,6 +34,12 @@ from tests.support.waiting import until
 __all__ = ["broker", "forgotten_scripts"]
 
 
+async def recreate(broker: RedisBroker) -> None:
+    with pytest.raises(BrokerUnavailable, match="recreated"):
+        async with billing(broker):
+            pass
+
+
 async def test_what_was_trimmed_before_it_was_done_is_reported(
     client: Client, redis_url: str, prefix: str
 ) -> None:
@@ -39,8 +47,7 @@ async def test_what_was_trimmed_before_it_was_done_is_reported(
     async with billing(frozen) as box:
         assert await outcome(frozen, message("a")) == [None]
         await receive(box)
-        [subscription] = frozen._subscriptions
-        await subscription.freeze()
+        await freeze(frozen)
         [entry] = await ask(redis_url, "XRANGE", f"{prefix}:{TOPIC}", "-", "+")
         await ask(redis_url, "XTRIM", f"{prefix}:{TOPIC}", "MAXLEN", 0)
 
@@ -94,10 +101,11 @@ async def test_a_group_that_is_gone_is_told_and_made_again(
         delivery = await receive(box)
         await ask(server.url, *_LOSSES[loss](stream))
 
-        with pytest.raises(BrokerUnavailable, match="recreated"):
+        with pytest.raises(BrokerUnavailable, match="deleted, flushed"):
             await receive(box)
         with pytest.raises(DeliveryLost):
             await delivery.ack()
+    await recreate(broker)
 
     assert await outcome(broker, message("b")) == [None]
     async with billing(broker) as box:
@@ -141,10 +149,9 @@ async def test_a_group_that_is_away_misses_nothing_after_a_loss(
     async with billing(broker) as box:
         if listening:
             await ask(server.url, "FLUSHALL")
-            with pytest.raises(BrokerUnavailable, match="recreated"):
+            with pytest.raises(BrokerUnavailable, match="deleted, flushed"):
                 await receive(box)
-    if not listening:
-        await come_back_empty(server, broker)
+    await (recreate(broker) if listening else come_back_empty(server, broker))
 
     async with billing(broker) as box:
         assert await outcome(broker, *map(message, "abc")) == [None] * 3
@@ -167,11 +174,11 @@ async def test_a_group_that_was_dropped_stays_away_after_a_loss(
             await broker.drop_group("shipping")
         else:
             await other.drop_group("shipping")
-            [subscription] = broker._subscriptions
-            await subscription._heartbeat()
+            await heartbeat(broker)
         await ask(server.url, "FLUSHALL")
-        with pytest.raises(BrokerUnavailable, match="recreated"):
+        with pytest.raises(BrokerUnavailable, match="deleted, flushed"):
             await receive(box)
+    await recreate(broker)
 
     async with billing(broker):
         assert {one.group for one in await broker.queues()} == {"billing"}

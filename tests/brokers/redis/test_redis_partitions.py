@@ -14,7 +14,7 @@ from postroom.testing.conformance.broker_suite import BrokerSuite
 from postroom.testing.conformance.partition_suite import KEYS, PartitionSuite
 from tests.brokers.partitioned import ManyPartitions
 from tests.brokers.redis.faults import RedisFaults
-from tests.brokers.redis.fixtures import TOPIC, ask, forget, ids, message, outcome, rights
+from tests.brokers.redis.fixtures import TOPIC, ask, forget, freeze, ids, message, outcome, rights
 from tests.support.waiting import until
 
 
@@ -36,12 +36,7 @@ class Hooks(RedisFaults):
         )
 
     async def sever(self, broker):
-        for subscription in broker._subscriptions:
-            for task in subscription._tasks:
-                task.cancel()
-            for reader in subscription._readers.values():
-                await reader.freeze()
-                reader._heartbeat_at += 60  # it can be newer than the last renewal of the lease
+        await freeze(broker)
 
 
 @pytest.mark.soak_cases(

@@ -116,8 +116,7 @@ async def test_a_flush_is_an_event_and_the_consumer_goes_on(
     await store.close()
 
     told = [one.error for one in seen if isinstance(one, events.ConsumerPaused)]
-    assert len(told) == 1
-    assert "recreated" in told[0]
+    assert ["recreated" in error for error in told] == [False, True]
     assert sum(isinstance(one, events.ConsumerResumed) for one in seen) == 1
     assert done[0] == "a"
 

@@ -4,7 +4,16 @@ from datetime import timedelta
 
 import pytest
 
-from tests.brokers.redis.fixtures import TOPIC, Client, Serve, ask, message, outcome, rights
+from tests.brokers.redis.fixtures import (
+    TOPIC,
+    Client,
+    Serve,
+    ask,
+    heartbeat,
+    message,
+    outcome,
+    rights,
+)
 from tests.support.waiting import until
 
 
@@ -30,7 +39,7 @@ async def users(serve: Serve, prefix: str) -> dict[str, str]:
 
 async def test_the_rights_on_the_page_are_enough(client: Client, users: dict[str, str]) -> None:
     relay, boss = client(users["relay"]), client(users["boss"])
-    clerk = client(users["clerk"], delete_acked=True, single_active_consumer=True)
+    clerk = client(users["clerk"], delete_acked=True)
     for broker in (relay, boss, clerk):
         await broker.open()
     await boss.apply_topology({"billing": [TOPIC]})
@@ -41,8 +50,7 @@ async def test_the_rights_on_the_page_are_enough(client: Client, users: dict[str
         await (await anext(box)).ack()
         await (await anext(box)).retry(timedelta(milliseconds=10), "not yet")
         await (await anext(box)).reject("no stock")
-        [subscription] = clerk._subscriptions
-        await subscription._heartbeat()
+        await heartbeat(clerk)
 
         async def waiting() -> bool:
             return any(one.ready + one.out == 2 for one in await boss.queues())

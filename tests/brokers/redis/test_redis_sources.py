@@ -1,5 +1,6 @@
 """Consuming a stream and a group that others own."""
 
+import asyncio
 import json
 import shlex
 from dataclasses import make_dataclass, replace
@@ -112,11 +113,33 @@ async def test_a_stop_reports_entries_before_a_handled_one(reader, redis_url, st
     assert await read_as(redis_url, stream, "a", 9) == [2, 3, 4, 5]
 
 
+async def test_an_unordered_worker_that_stops_leaves_the_group_to_its_peer(
+    reader, redis_url, stream, caplog
+):
+    await add(redis_url, stream, 4)
+    staying, stopping = await reader(), await reader()
+    for broker in (staying, stopping):
+        broker.set_ordered("billing", ordered=False)
+
+    async with staying.subscribe([], group="billing", prefetch=1) as deliveries:
+        first = await anext(deliveries)
+        async with stopping.subscribe([], group="billing", prefetch=1) as others:
+            await anext(others)
+        await stopping.close()
+        [queue] = await staying.queues()
+        await first.ack()
+
+        assert (queue.consumers, queue.stranded) == (1, None)
+        assert "has left" not in caplog.text
+        assert (await anext(deliveries)).broker_position.endswith(("2000-0", "3000-0"))
+
+
 async def test_status_and_doctor_report_what_a_kill_left(tmp_path, redis_url, prefix, stream):
     await add(redis_url, stream, 5)
     await read_as(redis_url, stream, "postroom:killed", 3)
+    await asyncio.sleep(1)  # its lease
 
-    url = f"{redis_url}?prefix={prefix}"
+    url = f"{redis_url}?prefix={prefix}&lease=1s"
     async with Postroom.from_url(f"sqlite:///{tmp_path}/shop.db", broker=url) as app:
         await app.store.migrate()
         consumer = app.consumer("billing", source=Source(stream=stream, group="old"))
@@ -278,11 +301,15 @@ def test_an_unusable_source_is_refused(source, reason):
         broker.set_source("billing", source, broker_retries=False)
 
 
-def test_several_workers_may_read_a_named_stream(tmp_path):
-    app = Postroom.from_url(f"sqlite:///{tmp_path}/shop.db", broker=RedisBroker())
-    named = app.consumer("billing", source=Source(stream="orders"))
+def test_several_workers_are_refused_only_if_they_would_reorder_keys(tmp_path):
+    url = f"sqlite:///{tmp_path}/shop.db"
+    default = Postroom.from_url(url, broker=RedisBroker())
+    shared = Postroom.from_url(url, broker=RedisBroker(single_active_consumer=False))
+    named = shared.consumer("billing", source=Source(stream="orders"))
 
-    require_shareable(app, [named], unordered=False)
+    require_shareable(default, [default.consumer("audit")], unordered=False)
+    require_shareable(shared, [named], unordered=False)
+    require_shareable(shared, [shared.consumer("mail", ordered=False)], unordered=False)
 
     with pytest.raises(InvalidUsage, match="would reorder"):
-        require_shareable(app, [named, app.consumer("audit")], unordered=False)
+        require_shareable(shared, [named, shared.consumer("audit")], unordered=False)

@@ -32,7 +32,6 @@ pytestmark = pytest.mark.soak
 
 STEPS = {
     "_pause": Move,
-    "wait_for_redeliveries": BacklogMove,
     "bind_new": BacklogMove,
     "store_dead_letters": BacklogMove,
     "store_old": BacklogMove,

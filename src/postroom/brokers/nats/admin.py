@@ -3,7 +3,7 @@
 from collections.abc import AsyncIterator, Awaitable, Callable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import replace
-from datetime import datetime, timedelta
+from datetime import datetime
 from typing import Any, NamedTuple
 
 from postroom._internal.logs import get_logger
@@ -19,10 +19,9 @@ from postroom.brokers.nats.jetstream import JetStream, StoredMessage, any_covers
 from postroom.brokers.nats.layout import Layout, partitions_of
 from postroom.brokers.nats.mapping import ParsedMessage, is_subject
 from postroom.brokers.nats.partition import Members
-from postroom.brokers.nats.subscription import LONGEST_PULL
 from postroom.brokers.nats.topology import Names, TopologyOptions, filters, set_filters
 from postroom.brokers.partitions import partition_of, total
-from postroom.errors import RefusedForGood
+from postroom.errors import RefusedForGood, TopologyMissing
 
 _log = get_logger(__name__)
 
@@ -100,7 +99,6 @@ class Admin:
             delayed=0,  # what waits for a retry counts as out
             dead=dead,
             oldest_at=oldest_at,
-            redelivery_delay=_redelivery_delay(info),
         )
 
     async def compare(self, group: str, topics: Sequence[str]) -> tuple[list[str], list[str]]:
@@ -129,10 +127,13 @@ class Admin:
         self, stream: Mapping[str, Any] | None, queue: QueueStatus
     ) -> QueueStatus:
         partitions = self._names.partitions_in(stream, queue.group)
-        if partitions is None:
-            return queue
-        snapshot = await Members(self._connect, self._names, queue.group, partitions).read()
-        return snapshot.describe(queue)
+        members = Members(self._connect, self._names, queue.group, partitions or 1)
+        if partitions is not None:
+            return (await members.read()).describe(queue)
+        with suppress(NotPermitted, TopologyMissing):
+            # Processes that give up order have no lease, so an empty record proves nothing.
+            return replace(queue, consumers=len((await members.read()).members()) or None)
+        return queue
 
     async def _oldest(self, api: JetStream, info: Mapping[str, Any]) -> datetime | None:
         """Return when the consumer's oldest unacknowledged message was stored."""
@@ -262,11 +263,3 @@ class Admin:
         return {
             str(name): int(count) for name, count in (info["state"].get("subjects") or {}).items()
         }
-
-
-def _redelivery_delay(info: Mapping[str, Any]) -> timedelta:
-    """A lost connection's pull request takes further messages until the request expires."""
-    ack_wait = timedelta(microseconds=info["config"].get("ack_wait", 0) / 1000)
-    if info.get("num_waiting"):
-        return ack_wait + timedelta(seconds=LONGEST_PULL)
-    return ack_wait if info["num_ack_pending"] else timedelta(0)

@@ -125,9 +125,9 @@ class NatsBroker:
         and consumers, and default to the server's settings. `max_bytes` limits the size of a new
         stream. A payload over `max_message_bytes`, or a message that does not fit the server's
         `max_payload`, is refused permanently. Certificate and key files are PEM and need a `tls://`
-        URL. `creds` is the path of a credentials or NKey seed file. With `partitions`, a group has
-        that many JetStream consumers, which its processes divide among themselves, and keys stay in
-        order.
+        URL. `creds` is the path of a credentials or NKey seed file. One process of a group reads,
+        and the others are standbys. With `partitions`, a group has that many JetStream consumers,
+        which its processes divide among themselves.
 
         Raises ValueError for an invalid URL or option.
         """
@@ -171,6 +171,7 @@ class NatsBroker:
         self._updating = asyncio.Lock()
         """JetStream updates a stream as a whole, so concurrent updates would lose subjects."""
         self._sources = StreamSources()
+        self._ordered: dict[str, bool] = {}
         self._gap_recorders: dict[str, Callable[[Gap], Awaitable[None]]] = {}
         self._unchecked_gaps: UncheckedGaps = {}
         self._publishes = False
@@ -188,7 +189,7 @@ class NatsBroker:
         return BrokerFeatures(
             durable=True,
             refusal_stops_key=True,
-            ordered_by_key=self._partitions is not None or self._sources.all_foreign,
+            ordered_by_key=True,
             spreads_keys=(self._partitions or 1) > 1,
             retry_holds_key=False,
             counts_attempts=True,
@@ -379,6 +380,10 @@ class NatsBroker:
         if source.stream:
             check_source(source, broker_retries=broker_retries)
         self._sources.add(group, source)
+
+    def set_ordered(self, group: str, *, ordered: bool) -> None:
+        """Let all processes of a group without partitions read at once, unless `ordered`."""
+        self._ordered[group] = ordered
 
     def know_topics(self, topics: Iterable[str], *, group: str | None) -> None:
         """Note that Postroom's own stream is needed, if these topics are published."""
@@ -614,9 +619,9 @@ class NatsBroker:
         name = next(each for each in names if each not in self._subscriptions.values())
         returned: set[int] = set()
         subscription: _AnySubscription
-        if self._partitions is None and not foreign:
+        if parts[0].partition is None and not self._ordered.get(group, True):
             subscription = Subscription(
-                client, self._names, group, prefetch=prefetch, returned=returned
+                client, parts[0], group, prefetch=prefetch, returned=returned
             )
         else:
             lease = max(consumers[0]["config"]["ack_wait"] / _SECOND, _SHORTEST_LEASE)

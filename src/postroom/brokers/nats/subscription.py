@@ -36,7 +36,7 @@ from postroom.message import Message
 
 _TIMEOUT = 5.0
 _SECOND = 1_000_000_000
-LONGEST_PULL = 30.0
+_LONGEST_PULL = 30.0
 _TICK = 2.0
 """Maximum seconds between heartbeat checks. Progress is reported three times per `ack_wait`."""
 ACK, IN_PROGRESS, TERMINATE, NAK = b"+ACK", b"+WPI", b"+TERM", b"-NAK"
@@ -121,7 +121,7 @@ class Subscription(BufferedSubscription["NatsDelivery"]):
                 await self._requeue_all()
 
     def _longest_pull(self) -> float:
-        return LONGEST_PULL
+        return _LONGEST_PULL
 
     async def _requeue_all(self) -> None:
         connection = self._client.current

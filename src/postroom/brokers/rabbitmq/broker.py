@@ -352,6 +352,10 @@ class RabbitmqBroker:
         self._names.sources[group] = source
         self._names.broker_retries[group] = broker_retries
 
+    def set_ordered(self, group: str, *, ordered: bool) -> None:
+        """Apply to an existing queue; Postroom's own gets its single consumer at its creation."""
+        self._names.ordered[group] = ordered
+
     def sampling_risk(self, group: str) -> str | None:
         """Return how `sample` could disturb a running consumer."""
         return (

@@ -70,7 +70,7 @@ _random = random.SystemRandom()
 
 
 class ForeignSubscription(Subscription):
-    """Stands by while the queue has another consumer, unless `single_active` is off."""
+    """Stands by while the queue has another consumer, unless the group gives up order."""
 
     is_standing_by = False
     takeover_seconds = _POLL_SECONDS * _GRACE_POLLS * 2
@@ -81,18 +81,22 @@ class ForeignSubscription(Subscription):
     _last_tags: tuple[int, ...] = ()
     """The last delivery tag of each consumer that has been replaced."""
 
+    @property
+    def _is_ordered(self) -> bool:
+        return self.names.single_active and self.names.ordered.get(self.group, True)
+
     async def start(self, connection: Connection, prefetch: int) -> None:
         """Start consuming or standing by. Raises BrokerUnavailable."""
         self.version = connection.version
         self._prefetch = prefetch
-        self._unsorted = self.names.single_active
+        self._unsorted = self._is_ordered
         await self._consumers(connection)
         if self.has_retry_queues:
             if not await exists(connection, "queue", self.queues[1]):
                 raise TopologyMissing(f"the queue {self.queues[1]!r} does not exist; {APPLY}")
             # Each time, because the owner may have recreated the queue, and retries would be lost.
             await apply(connection, [retry_route(self.names, self.queues[0])])
-        if not self.names.single_active:
+        if not self._is_ordered:
             await self._open_first(connection, exclusive=False)
             return
         is_active = await self._take_over(connection)
@@ -192,7 +196,7 @@ class ForeignSubscription(Subscription):
     async def _stand_by(self, connection: Connection) -> None:
         _log.warning(
             "%s is standing by, because queue %s has another consumer and two would reorder keys; "
-            "it takes over when that one stops (?single_active_consumer=false shares the queue)",
+            "it takes over when that one stops (ordered=False shares the queue)",
             self.group,
             self.queues[0],
         )
@@ -253,7 +257,7 @@ class ForeignSubscription(Subscription):
         """Buffer a delivery, and report one that newer messages may have overtaken."""
         if content.redelivered and not (self._only_redeliveries or self._has_warned):
             self._has_warned = True
-            if self.names.single_active:
+            if self._is_ordered:
                 self._warn_of_order("another reader has requeued messages after the takeover")
         super().arrived(content)
 

@@ -79,6 +79,7 @@ class Names:
     sources: dict[str, Source] = field(default_factory=dict, compare=False)
     """By group; shared with the copies for other numbers of partitions."""
     broker_retries: dict[str, bool] = field(default_factory=dict, compare=False)
+    ordered: dict[str, bool] = field(default_factory=dict, compare=False)
 
     @property
     def prefix(self) -> str:

@@ -2,7 +2,7 @@
 
 from collections.abc import AsyncIterator, Collection, Sequence
 from dataclasses import replace
-from datetime import datetime, timedelta
+from datetime import datetime
 from typing import Any
 
 from redis.exceptions import ResponseError
@@ -18,7 +18,7 @@ from postroom.brokers.redis import mapping, scripts
 from postroom.brokers.redis.client import Client
 from postroom.brokers.redis.consumer import Entry
 from postroom.brokers.redis.gaps import StreamGap
-from postroom.brokers.redis.handover import stranded_entries
+from postroom.brokers.redis.handover import count_readers, stranded_entries
 from postroom.brokers.redis.layout import Layouts
 from postroom.brokers.redis.mapping import Fields
 from postroom.brokers.redis.partition import Members
@@ -95,14 +95,10 @@ class Admin:
                 status = await self._status(names, stream, names.group(group), info)
                 status = replace(status, gaps=await self._gaps(names, group, stream))
                 dead = await self._client.call("XLEN", names.dead(group))
-                members = (await Members(self._client, names.members(group, 1)).read()).members()
-                if stranded := await stranded_entries(self._client, names, group):
+                status = await self._with_standbys(names, replace(status, group=group))
+                if stranded := await stranded_entries(self._client, names, group, self._lease):
                     status = replace(status, stranded=f"{stranded.problem} ({stranded.fix})")
-                return [
-                    replace(
-                        status, group=group, topic=ALL_TOPICS, dead=dead, consumers=len(members)
-                    )
-                ]
+                return [replace(status, topic=ALL_TOPICS, dead=dead)]
         return []
 
     async def sample(self, streams: Sequence[tuple[Names, str]], limit: int) -> list[Sample]:
@@ -191,9 +187,9 @@ class Admin:
                         done += status.ready + status.out + (status.delayed or 0)
                         await self._client.call("XGROUP", "DESTROY", names.stream(topic), group)
                 await self._client.call("DEL", names.delayed(group, topic), names.gap(group, topic))
-                if partitions is not None and topics is None:
+                if topics is None:
                     await self._client.call(
-                        "DEL", names.active(group), names.members(group, partitions)
+                        "DEL", names.active(group), names.members(group, partitions or 1)
                     )
         limit = await self._client.call("XLEN", self._names.dead(group))
         return done + await self.discard(group, None, limit, topics)
@@ -220,9 +216,13 @@ class Admin:
 
     async def _total(self, parts: Sequence[QueueStatus], partitions: int | None) -> QueueStatus:
         if partitions is None:
-            return parts[0]
+            return await self._with_standbys(self._names, parts[0])
         members = Members(self._client, self._names.members(parts[0].group, partitions))
         return (await members.read()).describe(total(parts))
+
+    async def _with_standbys(self, names: Names, queue: QueueStatus) -> QueueStatus:
+        record = await Members(self._client, names.members(queue.group, 1)).read()
+        return replace(queue, consumers=len(record.members()) or queue.consumers)
 
     async def _republish(
         self, dead: bytes, stream: bytes, entry: bytes, fields: list[bytes]
@@ -244,8 +244,7 @@ class Admin:
     ) -> QueueStatus:
         stream, delayed = names.stream(topic), names.delayed(group, topic)
         last = one[b"last-delivered-id"]
-        active, *replies = await self._client.run(
-            command("GET", names.active(group)),
+        replies = await self._client.run(
             command("XINFO", "CONSUMERS", stream, group),
             command("ZCARD", delayed),
             command("XRANGE", stream, b"(" + last, "+", "COUNT", 1),
@@ -256,10 +255,6 @@ class Admin:
         holders = {row[b"name"]: row[b"pending"] for row in map(mapping.named, consumers)}
         requeued = int(holders.pop(REQUEUED, 0))
         later = int(holders.pop(DELAYED, 0))
-        # Redis lists a killed consumer until it is deleted, and may not list one that has not read.
-        idle = {row[b"name"]: int(row[b"idle"]) / 1000 for row in map(mapping.named, consumers)}
-        alive = {name for name in holders if idle[name] < self._lease}
-        alive |= {active} if isinstance(active, bytes) else set()
         # A promoted replica of Redis 7.0 reports a lag for entries that the old primary delivered.
         unread_count = one.get(b"lag") if unread else 0
         if unread_count is None:  # Redis cannot report the lag after entries were deleted
@@ -274,8 +269,7 @@ class Admin:
             delayed=min(waiting, later),
             dead=0,
             oldest_at=min(map(_moment, firsts), default=None),
-            consumers=len(alive),
-            redelivery_delay=timedelta(seconds=self._lease if holders else 0),
+            consumers=count_readers(map(mapping.named, consumers), names, self._lease),
         )
 
     async def _read_dead(self, group: str) -> AsyncIterator[tuple[bytes, Fields]]:

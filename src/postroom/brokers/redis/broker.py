@@ -88,7 +88,7 @@ class RedisBroker:
         replicas: int = 0,
         fsync: bool = False,
         delete_acked: bool = False,
-        single_active_consumer: bool = False,
+        single_active_consumer: bool = True,
         lease: timedelta = timedelta(seconds=30),
         connect_timeout: timedelta = timedelta(seconds=5),
         cacertfile: str | None = None,
@@ -103,8 +103,8 @@ class RedisBroker:
           disk.
         - `maxlen` trims streams to about that many entries, whether or not they were read.
         - `delete_acked` deletes a finished entry if its stream has only one group.
-        - With `single_active_consumer`, one consumer per group receives at a time, which keeps keys
-          in order.
+        - One consumer per group receives at a time, which keeps keys in order, unless
+          `single_active_consumer` is off.
         - With `partitions`, a topic has that many streams, which a group's consumers divide among
           themselves. Keys stay in order.
         - A consumer that sends no heartbeat for `lease` counts as dead.
@@ -155,6 +155,7 @@ class RedisBroker:
         """The (group, topic) pairs subscribed so far; if one is missing later, it was deleted."""
         self._known_groups = KnownGroups()
         self._sources = StreamSources()
+        self._ordered: dict[str, bool] = {}
         self._gap_recorders: dict[str, Callable[[Gap], Awaitable[None]]] = {}
         self._unchecked_gaps: UncheckedGaps = {}
 
@@ -209,7 +210,8 @@ class RedisBroker:
         for group in {group for group, _ in self._joined}.intersection(self._sources.foreign):
             with suppress(BrokerUnavailable, TimeoutError):  # `status` reports what is left
                 async with asyncio.timeout(self._options.timeout):
-                    await handover.hand_over(self._consuming(), self._names_of(group), group)
+                    names = self._names_of(group)
+                    await handover.hand_over(self._consuming(), names, group, self._lease)
 
     async def _disconnect(self) -> None:
         clients = (self._consuming_client, self._publishing_client)
@@ -284,6 +286,10 @@ class RedisBroker:
             raise SettingsError("a Redis stream has no topics; leave out Source(topics=...)")
         self._sources.add(group, source)
 
+    def set_ordered(self, group: str, *, ordered: bool) -> None:
+        """Let all processes of a group without partitions read at once, unless `ordered`."""
+        self._ordered[group] = ordered
+
     def sampling_risk(self, group: str) -> str | None:  # noqa: ARG002 - the same for all
         """Return None, because a sample is read outside the group."""
         return None
@@ -351,12 +357,9 @@ class RedisBroker:
     async def diagnose(self) -> Sequence[Problem]:
         """Report a memory policy that evicts Postroom's keys."""
         policy = await self._admin().eviction_policy()
-        if policy.startswith("allkeys-"):
-            loss = "whole streams with their messages"
-        elif policy.startswith("volatile-") and self._single and self._partitions is None:
-            loss = "the lease of the single active consumer"
-        else:
+        if not policy.startswith("allkeys-"):
             return []
+        loss = "whole streams with their messages"
         problem = f"maxmemory-policy is {policy}, so a full server silently evicts {loss}"
         return [Problem(problem=problem, fix="set maxmemory-policy to noeviction")]
 
@@ -514,8 +517,9 @@ class RedisBroker:
         lease, timeout = self._lease, self._options.timeout
         names = self._names_of(group)
         # Only the consumer knows the keys of a named stream, so one process must read all of it.
-        partitions = 1 if names.source.stream else self._partitions
-        if partitions is None:
+        partitions = None if names.source.stream else self._partitions
+        ordered = self._ordered.get(group, True) and (self._single or names.source.stream)
+        if partitions is None and not ordered:
             return Subscription(
                 self._consumer(group, name),
                 Client(self._options, "postroom-reader"),
@@ -523,10 +527,9 @@ class RedisBroker:
                 prefetch=prefetch,
                 lease=lease,
                 timeout=timeout,
-                single=self._single,
                 record_gap=self._gap_recorders.get(group),
             )
-        parts = names.split(partitions)
+        parts = names.split(1 if names.source.stream else partitions)
 
         def partition(number: int) -> Partition:
             consumer = self._consumer(group, f"{name}-{token_hex(4)}", parts[number])
@@ -542,10 +545,10 @@ class RedisBroker:
             )
 
         return PartitionedSubscription(
-            Members(self._consuming(), names.members(group, partitions)),
+            Members(self._consuming(), names.members(group, len(parts))),
             partition,
             name=name,
-            partitions=partitions,
+            partitions=len(parts),
             prefetch=prefetch,
             lease=lease,
         )

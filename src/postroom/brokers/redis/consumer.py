@@ -106,6 +106,8 @@ class Consumer:
         self.name = name
         self._client = client
         self.partition = names.partition
+        self.is_fenced = False
+        """Whether it is the only reader, and claims nothing once another has replaced it."""
         self._names = names
         self._layouts = layouts
         self._known_groups = known_groups
@@ -178,18 +180,16 @@ class Consumer:
         """Add the topic to the set that administrative commands read."""
         await self._client.run(command("SADD", self._names.topics, topic))
 
-    async def lease_active(self, *, end: bool = False) -> bool:
-        """Acquire, renew or (`end`) release the active-consumer lease; return whether held."""
-        key = self._names.active(self.group)
-        reply = await self._client.script(
-            scripts.LEASE, [key], self.name, 0 if end else self._lease
-        )
-        return bool(self.checked(reply))
-
     async def fence(self) -> None:
-        """Become the partition's active consumer, whoever is now."""
+        """Become the active consumer, whoever is now."""
         key = self._names.active(self.group)
         self.checked(await self._client.script(scripts.SWAP, [key], self.name))
+        self.is_fenced = True
+        await self.extend_fence()
+
+    async def extend_fence(self) -> None:
+        """Let the active consumer's key expire only after it has stopped."""
+        await self._client.call("PEXPIRE", self._names.active(self.group), 2 * self._lease)
 
     async def read_fenced(
         self, topics: Sequence[str], count: int
@@ -236,7 +236,7 @@ class Consumer:
             self._names.delayed(self.group, topic),
             self._dead,
         ]
-        if self.partition is not None:
+        if self.is_fenced:
             keys.append(self._names.active(self.group))
         arguments = (0 if everything else self._lease, limit, topic, "1" if takeover else "0")
         while (reply := await self._script(scripts.CLAIM, keys, *arguments)) is None:

@@ -1,4 +1,4 @@
-"""Read one partition as its only consumer, and keep the record of a group's members."""
+"""Read a partition, or a whole group, as its only consumer; keep the record of the members."""
 
 from postroom.brokers.membership import Snapshot
 from postroom.brokers.partitioned import PartitionReader
@@ -6,10 +6,8 @@ from postroom.brokers.redis import scripts
 from postroom.brokers.redis.client import Client
 from postroom.brokers.redis.consumer import Entry, GroupMissing
 from postroom.brokers.redis.protocol import command
-from postroom.brokers.redis.subscription import RedisDelivery, Subscription
+from postroom.brokers.redis.subscription import MISSING, RedisDelivery, Subscription
 from postroom.errors import BrokerUnavailable
-
-_MISSING = "a stream or its group was deleted, flushed, moved, or lost in a failover"
 
 
 class Partition(Subscription, PartitionReader[RedisDelivery]):
@@ -22,12 +20,11 @@ class Partition(Subscription, PartitionReader[RedisDelivery]):
     async def join(self) -> None:
         """Shut out the previous owner, and claim its entries. Raises BrokerUnavailable."""
         await self.consumer.fence()
-        self._active = True
         self._to_sweep = set(self._topics)
         try:
             await super().join()
         except GroupMissing as error:
-            raise BrokerUnavailable(_MISSING) from error
+            raise BrokerUnavailable(MISSING) from error
 
     @property
     def is_revoked(self) -> bool:
@@ -52,6 +49,10 @@ class Partition(Subscription, PartitionReader[RedisDelivery]):
             await self._blocking(self.consumer.wait(self._topics, last, int(self._block * 1000)))
         return entries
 
+    async def _heartbeat(self) -> None:
+        await super()._heartbeat()
+        await self.consumer.extend_fence()
+
     def _drop_lost(self) -> None:
         # Entries that arrived during the heartbeat were not checked, and must not pass lost ones.
         self.interrupted |= any(delivery.lost for delivery in (*self._ready, *self._in_flight))
@@ -59,9 +60,6 @@ class Partition(Subscription, PartitionReader[RedisDelivery]):
 
     def _may_read(self) -> bool:
         return self.usable
-
-    async def _restore(self) -> None:
-        self.fail(_MISSING)  # the next subscription restores all partitions together
 
 
 class Members:

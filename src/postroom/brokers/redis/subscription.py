@@ -29,6 +29,7 @@ _IDLE_LEASES = 20
 """Lease periods after which an idle consumer without pending entries is deleted."""
 _MIN_IDLE = 300.0
 _MILLISECOND = timedelta(milliseconds=1)
+MISSING = "a stream or its group was deleted, flushed, moved, or lost in a failover"
 
 
 class Subscription(BufferedSubscription["RedisDelivery"]):
@@ -43,13 +44,9 @@ class Subscription(BufferedSubscription["RedisDelivery"]):
         prefetch: int,
         lease: float,
         timeout: float,
-        single: bool = False,
         record_gap: Callable[[Gap], Awaitable[None]] | None = None,
     ) -> None:
-        """Receive as `consumer`, over the dedicated connection `reader`.
-
-        With `single`, receive only while this is the group's active consumer.
-        """
+        """Receive as `consumer`, over the dedicated connection `reader`."""
         super().__init__()
         self.consumer = consumer
         self._reader = reader
@@ -58,8 +55,6 @@ class Subscription(BufferedSubscription["RedisDelivery"]):
         self._prefetch = prefetch
         self._lease = lease
         self._block = min(_BLOCK, lease / 3)
-        self._single = single
-        self._active = False
         self._to_sweep: set[str] = set()
         """Topics whose pending entries must be claimed after becoming the active consumer."""
         self._timeout = timeout
@@ -72,7 +67,7 @@ class Subscription(BufferedSubscription["RedisDelivery"]):
         """Whether older entries may be claimable; no new entries are read until they are taken."""
         self._tasks: list[asyncio.Task[None]] = []
         self._clock = SystemClock()
-        self._heartbeat_at = self._lease_renewed_at = self._clock.elapsed()
+        self._heartbeat_at = self._clock.elapsed()
         self._claim_at = self._takeover_at = self._cleanup_at = 0.0
 
     async def join(self) -> None:
@@ -101,12 +96,10 @@ class Subscription(BufferedSubscription["RedisDelivery"]):
         await self._reader.close()
         try:
             for topic in self._topics:
-                if self.consumer.partition is None:  # a partition has only one reader
+                if not self.consumer.is_fenced:
                     await self.consumer.gap(topic).leave()
                 await self.consumer.requeue(topic)
                 await self.consumer.gap(topic).keep()
-            if self._active:
-                await self.consumer.lease_active(end=True)
         except BrokerUnavailable, GroupMissing:
             return  # other consumers claim the entries when the lease expires
 
@@ -248,9 +241,6 @@ class Subscription(BufferedSubscription["RedisDelivery"]):
         if takeover:
             self._takeover_at = now + self._lease / 3
         self._claim_at = now + min(_CLAIM_INTERVAL, self._lease / 3)
-        if self._single and not await self._renew_lease():
-            self._behind = True
-            return
         behind = False
         for topic in self._topics:
             room = self._capacity()
@@ -269,29 +259,18 @@ class Subscription(BufferedSubscription["RedisDelivery"]):
         self._behind = behind
         self._freed()
 
-    async def _renew_lease(self) -> bool:
-        at = self._clock.elapsed()
-        before, self._active = self._active, await self.consumer.lease_active()
-        self._lease_renewed_at = at
-        if self._active and not before:
-            self._to_sweep = set(self._topics)
-        return self._active
-
     def _capacity(self) -> int:
         """Return how many more entries may be read or claimed."""
         return self._prefetch - self.unacknowledged
 
     def _may_read(self) -> bool:
-        if not self._single:
-            return True
-        return self._active and self._clock.elapsed() - self._lease_renewed_at < self._lease
+        return True
 
     def _freed(self) -> None:
         """If the prefetch has room, trigger a claim of older entries, or else a new read."""
         if self._capacity() > 0:
             if self._behind:
-                if self._active or not self._single:
-                    self._claim_now()
+                self._claim_now()
             else:
                 self._room.set()
         self._changed.set()
@@ -315,24 +294,11 @@ class Subscription(BufferedSubscription["RedisDelivery"]):
         except BrokerUnavailable as error:
             self.fail(error.reason)
         except GroupMissing:
-            await self._restore()
+            self.fail(MISSING)  # the next subscription restores all groups and partitions together
 
     def _stopped(self, task: asyncio.Task[None]) -> None:
         if not task.cancelled() and (error := task.exception()) is not None:
             self.fail(f"receiving failed: {error!r}")
-
-    async def _restore(self) -> None:
-        """Recreate the groups of our streams, then fail the subscription to report the loss."""
-        try:
-            for topic in self._topics:
-                await self.consumer.restore(topic)
-        except (BrokerUnavailable, GroupMissing) as error:
-            self.fail(str(error))
-            return
-        self.fail(
-            f"the group {self.consumer.group!r} or one of its streams was deleted, flushed, or "
-            "lost in a failover; it was recreated, and starts at the oldest entry"
-        )
 
 
 class RedisDelivery:

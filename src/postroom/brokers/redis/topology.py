@@ -1,10 +1,10 @@
 """Name the Redis keys, and list the topology: a stream per topic, with its consumer groups.
 
 Beside the streams, `postroom.topics` is the set of topics that have groups, and
-`postroom.active:GROUP` is the lease of a single active consumer. With 12 partitions,
-`postroom.members.12:GROUP` has the members' leases, and partition 3 has
-`postroom.3of12.active:GROUP` and `postroom.3of12.delayed:GROUP:TOPIC`. Partitions override
-`single_active_consumer`, and each uses one connection in the process that owns it.
+`postroom.active:GROUP` names the group's reader. `postroom.members.1:GROUP` has the leases of the
+reader and its standbys. With 12 partitions, that key is `postroom.members.12:GROUP`, and partition
+3 has `postroom.3of12.active:GROUP` and `postroom.3of12.delayed:GROUP:TOPIC`. Each partition uses
+one connection in the process that owns it.
 
 When a group handles a new topic, the subscribing consumer adds the group to that stream. It also
 creates a missing stream, except with `delete_acked`: its group would be the only one, and would

@@ -63,6 +63,7 @@ class ProcessConfig:
     consumer: str = ""
     mode: Mode = "direct"
     """The consumer's `mode`: what happens to a message that it cannot finish now."""
+    ordered: bool = True
     starts: int = 3
     """How many times a handler may start on a message without finishing before it is dead."""
     pause: float = 0

@@ -73,7 +73,7 @@ async def twice_in_parallel(harness: Harness) -> None:
             await asyncio.sleep(_DUPLICATE_INTERVAL)
     harness.check("the broker accepted the duplicates", results == [None] * 3 * len(ids))
     harness.start("relay", **LONG_LEASE)
-    consumers = harness.start_consumers(2)
+    consumers = harness.start_consumers(2, ordered=False)
     await harness.wait_ready()
     harness.start_recovery()
     await harness.drain()

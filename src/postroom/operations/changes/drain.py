@@ -11,18 +11,15 @@ from collections import Counter
 from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
-from datetime import UTC, datetime
-from typing import cast
+from datetime import datetime
 
 from postroom._internal.tasks import cancel_until_done
-from postroom.broker import ALL_TOPICS, BacklogReader, Broker, Dated, Delivery, Keeper, QueueStatus
+from postroom.broker import ALL_TOPICS, BacklogReader, Broker, Delivery, Keeper, QueueStatus
 from postroom.errors import BrokerUnavailable, DeliveryLost, InvalidOperation
 from postroom.operations.groups import queue_size
 from postroom.operations.notices import counted
 
 _BATCH, _PREFETCH = 500, 1000
-_REDELIVERY_SECONDS = 5.0
-_NO_TIME = datetime.min.replace(tzinfo=UTC)
 _CHECK_INTERVAL = 0.25
 _EMPTY_CHECKS = 2
 """More than one, because a message can be between two states during the first."""
@@ -73,8 +70,6 @@ class Drain:
     store: Callable[[Sequence[Delivery]], Awaitable[None]]
     progress: Callable[[int, int], object]
     _taken: int = 0
-    _unsorted: int = 0
-    """How many messages a dead subscriber held, if the broker redelivers them in any order."""
     _progressed_at: float = 0
 
     async def run(self) -> None:
@@ -87,11 +82,9 @@ class Drain:
 
     async def _count(self) -> Counter[int]:
         """Return the backlog by partition, or all of it under 0 if the counts omit nothing."""
-        backlog, self._unsorted = Counter[int](), 0
+        backlog = Counter[int]()
         for queue in filter(self._is_read, await idle_queues(self.broker, self.group, self.topics)):
             backlog.update(dict(enumerate(queue.ready_by_partition or [queue_size(queue)])))
-            if queue.redelivery_delay and not self.broker.features.ordered_by_key:
-                self._unsorted += queue.out
         return +backlog
 
     async def _take(self, backlog: Counter[int], quiet_checks: int) -> bool:
@@ -99,7 +92,7 @@ class Drain:
         arrived = asyncio.Queue[Delivery]()
         subscription = self.broker.subscribe(self.topics, group=self.group, prefetch=_PREFETCH)
         async with subscription as deliveries:
-            receiving = asyncio.create_task(_receive(deliveries, arrived, self._unsorted))
+            receiving = asyncio.create_task(_receive(deliveries, arrived))
             checked_at, empty_checks, most_buffered = time.monotonic(), 0, 0
             try:
                 while empty_checks < (quiet_checks if backlog else _EMPTY_CHECKS):
@@ -159,17 +152,7 @@ class Drain:
             )
 
 
-async def _receive(
-    deliveries: AsyncIterator[Delivery], arrived: asyncio.Queue[Delivery], unsorted: int
-) -> None:
-    """Queue the deliveries; sort the first `unsorted`, which NATS orders by their timeouts."""
-    first: list[Delivery] = []
-    with suppress(TimeoutError, StopAsyncIteration):
-        while len(first) < min(unsorted, _PREFETCH):
-            async with asyncio.timeout(_REDELIVERY_SECONDS):
-                first.append(await anext(deliveries))
-    for delivery in sorted(first, key=lambda each: cast("Dated", each).published_at or _NO_TIME):
-        arrived.put_nowait(delivery)
+async def _receive(deliveries: AsyncIterator[Delivery], arrived: asyncio.Queue[Delivery]) -> None:
     async for delivery in deliveries:
         arrived.put_nowait(delivery)
 

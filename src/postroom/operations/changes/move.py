@@ -98,7 +98,6 @@ class Move:
         counts = await self.count()
         await self._pause(actor)
         if plan.uses_broker:
-            await backlog.wait_for_redeliveries()
             await backlog.bind_new()
         if not (plan.is_repeat or plan.keeps_name):
             await backlog.store_dead_letters()

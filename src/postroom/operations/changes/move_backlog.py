@@ -36,14 +36,6 @@ class BacklogMove:
     plan: MovePlan
     progress: Progress
 
-    async def wait_for_redeliveries(self) -> None:
-        """Wait until the messages that a killed move has held are first in their queues again."""
-        plan = self.plan
-        sides = (plan.old, plan.new) if plan.is_resumed else ()
-        queues = [queue for side in sides for queue in await plan.queues(side)]
-        if longest := max((queue.redelivery_delay for queue in queues), default=None):
-            await self._wait("take back the deliveries", longest + timedelta(seconds=1))
-
     async def bind_new(self) -> None:
         """Let the new consumer's group receive its topics from now on."""
         consumer, broker = self.plan.new.consumer, self.plan.new.broker

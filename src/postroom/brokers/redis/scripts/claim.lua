@@ -2,7 +2,7 @@
 -- milliseconds after which a consumer counts as dead, limit, topic, whether to check for dead
 -- consumers. Claims due retries, requeued entries and the entries of dead consumers.
 -- Returns the entries, each with its attempt count and fields, and the milliseconds until the next
--- retry is due, or -1. A partition adds the key of its active consumer; only that one may claim.
+-- retry is due, or -1. An only reader adds the key of the active consumer, which alone may claim.
 -- Returns nothing if it must be called again, because there are too many abandoned entries.
 if KEYS[4] and redis.call('GET', KEYS[4]) ~= ARGV[2] then return {{}, -1} end
 local stream, waiting, dead_stream = KEYS[1], KEYS[2], KEYS[3]
