@@ -4,21 +4,28 @@ import asyncio
 import signal
 from dataclasses import dataclass
 from datetime import timedelta
-from types import SimpleNamespace
 from uuid import uuid4
 
 import psycopg
 import pytest
 
-from postroom import Consumer, Message, Postroom, Settings, SyncOutbox, events, message
-from postroom.checks.consumer import subscription
+from postroom import (
+    Consumer,
+    Message,
+    ParkGaps,
+    Postroom,
+    Settings,
+    Source,
+    events,
+    message,
+)
 from postroom.connections import sqlite3_transactions
+from postroom.consumer.receiving.checks import split_keys
 from postroom.drivers import open_broker
 from postroom.errors import StoreError
 from postroom.route import Route, Routes
 from postroom.store import Query
 from postroom.stores.sqlite import SqliteStore
-from tests.stores.closing import closing_driver
 from tests.support import servers
 from tests.support.waiting import until
 from tests.system.matrix.brokers import place
@@ -102,59 +109,56 @@ def test_a_new_handler_receives_its_type_without_topology_apply(shop, kind, serv
 
 
 @pytest.mark.parametrize("server", KAFKA)
-def test_a_key_on_two_kafka_topics_is_reported(shop, server):
+def test_a_key_on_two_kafka_topics_is_refused(shop, server):
     with place("kafka", server, shop.path) as where:
         topics = where.topic, f"{where.topic}-paid"
         where.do(lambda broker: broker.apply_topology({"billing": topics}))
+        where.do(lambda broker: broker.publish(sent_to(*topics), timeout=timedelta(seconds=60)))
         doctor = shop.cli("doctor", module(shop, *topics), POSTROOM_BROKER=where.url)
-        seen, _ = consume(where.url, sent_to(*topics))
+        run = shop.cli("consume", module(shop, *topics), POSTROOM_BROKER=where.url)
 
+    assert (doctor.code, run.code) == (1, 2)
     assert "only within a topic" in doctor.out
-    assert sum("only within a topic" in one.problem for one in of(seen, events.Warned)) == 1
+    assert f"topic={topics[0]!r}" in run.err
+    assert "ordered=False" in run.err
+    assert "began" not in run.out
 
 
-@pytest.mark.parametrize(
-    ("keys", "topics", "warns"),
-    [
-        (("order", "order"), (None, None), True),
-        (("order", "order"), ("placed", "paid"), True),
-        (("order", "order"), ("orders", "orders"), False),
-        (("order", "user"), ("orders", "users"), False),
-        (("order", None), (None, None), False),
-    ],
-)
-def test_one_topic_per_aggregate_is_not_reported(keys, topics, warns):
-    from postroom.consumer.receiving.checks import split_keys  # noqa: PLC0415
-
-    routes = [Route(name=n, types=(n,), topic=t) for n, t in zip("ab", topics, strict=True)]
-    consumer = Consumer("billing", begin=print, store=Postroom().store, routes=Routes(routes))
+def keyed_consumer(keys=("order", "order"), topics=(None, None), route=None, **options):
+    routes = [
+        Route(name=name, types=(name,), topic=topic, **(route or {}))
+        for name, topic in zip("ab", topics, strict=True)
+    ]
+    store = Postroom().store
+    consumer = Consumer("billing", begin=print, store=store, routes=Routes(routes), **options)
     for name, key in zip("ab", keys, strict=True):
         consumer.on(message(name, key=key)(dataclass(type("Event", (), {}))))(print)
-
-    assert bool(list(split_keys(consumer, open_broker("kafka://127.0.0.1")))) == warns
-    assert not list(split_keys(consumer, open_broker("amqp://127.0.0.1")))
+    return consumer
 
 
 @pytest.mark.parametrize(
-    ("keys", "chosen", "warns"), [("77", False, True), ("78", False, False), ("77", True, False)]
+    ("options", "is_refused"),
+    [
+        ({}, True),
+        ({"topics": ("orders", None)}, True),
+        ({"topics": ("a", "b")}, False),
+        ({"topics": ("orders", "orders")}, False),
+        ({"topics": ("b", None)}, False),
+        ({"keys": ("order", "user")}, False),
+        ({"keys": ("order", None)}, False),
+        ({"ordered": False}, False),
+        ({"versions": ParkGaps()}, False),
+        ({"source": Source(topics=["orders"])}, False),
+        ({"route": {"consumers": ("billing",), "publish": True}}, False),
+    ],
 )
-async def test_doctor_sees_keys_that_are_given_to_put(tmp_path, keys, chosen, warns):
-    routes = Routes([Route(name=n, types=(n,), topic=n) for n in "ab"] if chosen else [])
-    async with closing_driver(SqliteStore(tmp_path / "shop.db")) as store:
-        await store.open()
-        await store.migrate()
-        begin = sqlite3_transactions(tmp_path / "shop.db")
-        with begin() as connection:
-            for name, key in zip("ab", keys, strict=True):
-                event = Message(type=name, key=key, payload=b"{}")
-                SyncOutbox(store, routes=routes).put(connection, event)
-        consumer = Consumer("billing", begin=begin, store=store, routes=routes)
-        consumer.on("a", "b")(print)
-        broker = SimpleNamespace(features=SimpleNamespace(ordered_across_topics=False))
+def test_only_a_default_topic_that_splits_a_key_is_refused(options, is_refused):
+    consumer = keyed_consumer(**options)
 
-        found = [one.problem async for one in subscription(consumer, broker)]
-
-    assert ["several topics (a, b)" in one for one in found] == [True] * warns
+    for url in ("kafka://127.0.0.1", "redis://127.0.0.1", "sqs://eu-west-1", "servicebus://shop"):
+        assert bool(split_keys(consumer, open_broker(url))) == is_refused
+    for url in ("amqp://127.0.0.1", "nats://127.0.0.1", "sqs://eu-west-1?fifo=false", "memory:"):
+        assert split_keys(consumer, open_broker(url)) is None
 
 
 def test_doctor_compares_a_raised_payload_limit_with_the_brokers(empty_shop):

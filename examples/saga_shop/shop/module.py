@@ -30,7 +30,7 @@ class Module:
         self.engine = _engine(name)
         self.sessions = async_sessionmaker(self.engine, expire_on_commit=False)
         self.outbox = outboxes[name].outbox
-        self.consumer = outboxes[name].consumer(name, begin=self.sessions.begin)
+        self.consumer = outboxes[name].consumer(name, begin=self.sessions.begin, ordered=False)
 
     async def create_tables(self) -> None:
         """Create the missing tables. A real service would use Alembic."""

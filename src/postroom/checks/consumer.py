@@ -3,7 +3,7 @@
 import asyncio
 import sys
 from collections.abc import AsyncIterator, Collection, Iterator, Sequence
-from contextlib import closing, suppress
+from contextlib import closing
 from dataclasses import replace
 from datetime import datetime, timedelta
 
@@ -16,7 +16,7 @@ from postroom.checks.store import old_dead
 from postroom.connections.outages import disk_full, outage
 from postroom.consumer import Consumer
 from postroom.consumer.failures import reason_without_sql
-from postroom.consumer.receiving.checks import split_keys, split_keys_in_outbox, unsupported_names
+from postroom.consumer.receiving.checks import split_keys, unsupported_names
 from postroom.consumer.transactions.checks import (
     MISMATCH,
     MISMATCH_FIX,
@@ -26,7 +26,7 @@ from postroom.consumer.transactions.checks import (
 from postroom.consumer.transactions.commit_check import CommitCheck
 from postroom.consumer.transactions.executor import Executor
 from postroom.diagnostics import SubscriptionChecker
-from postroom.errors import NoTransaction, PostroomError, StoreError, StoreUnavailable
+from postroom.errors import NoTransaction, PostroomError, StoreUnavailable
 from postroom.events import Committed, Event
 from postroom.settings import Retention
 from postroom.store import InboxStatus, Store, inbox_route
@@ -140,10 +140,7 @@ def grace_exceeded(consumer: str, grace: timedelta) -> Finding:
 
 async def subscription(consumer: Consumer, broker: Broker) -> AsyncIterator[Finding]:
     """Yield why the consumer may miss messages or receive them out of order."""
-    found = list(split_keys(consumer, broker))
-    with suppress(StoreError):  # the checks of the store report it
-        if not found and (split := await split_keys_in_outbox(consumer, broker)):
-            found.append(split)
+    found = [split] if (split := split_keys(consumer, broker)) else []
     found += unsupported_names(consumer, broker)
     if isinstance(broker, SubscriptionChecker) and consumer.topics:
         found += await broker.check_subscription(consumer.group, consumer.topics, repair=False)

@@ -12,6 +12,7 @@ from postroom.route import Routes
 class KeyedType(NamedTuple):
     """A handled type that declares a key."""
 
+    name: str
     key: str
     topic: str
     explicit: bool
@@ -35,14 +36,15 @@ def topics_of(registration: Registration, routes: Routes, source: Source) -> lis
     return [_routed_topic(name, routes, source) for name in registration.types]
 
 
-def keyed_types(handlers: Handlers, routes: Routes) -> Iterator[KeyedType]:
-    """Yield the types that declare a key, and that a broker delivers."""
+def keyed_types(handlers: Handlers, routes: Routes, consumer: str) -> Iterator[KeyedType]:
+    """Yield the types that declare a key, and that only a broker delivers to the consumer."""
     for registration in handlers.registrations:
         name = registration.types[0]
         route = routes.of_type(name)
-        if registration.key_field is not None and (route is None or route.uses_broker):
+        is_local = route is not None and (consumer in route.consumers or not route.uses_broker)
+        if registration.key_field is not None and not is_local:
             chosen = registration.topic or (route.topic if route else None)
-            yield KeyedType(registration.key_field, chosen or name, explicit=bool(chosen))
+            yield KeyedType(name, registration.key_field, chosen or name, explicit=bool(chosen))
 
 
 def _routed_topic(name: str, routes: Routes, source: Source) -> str:

@@ -1,12 +1,9 @@
 """Detect setup mistakes that lose or reorder messages; used at run time and by `doctor`."""
 
 import asyncio
-from collections import defaultdict
 from collections.abc import Iterator
 from functools import partial
-from itertools import combinations
 
-from postroom._internal.cache import BoundedCache
 from postroom._internal.patterns import is_misspelled_pattern, is_pattern, matches_pattern
 from postroom._observers import Observers
 from postroom.broker import SourceReader, Subscriber
@@ -15,16 +12,10 @@ from postroom.consumer.failures import warning
 from postroom.consumer.options import ConsumerOptions
 from postroom.consumer.topics import keyed_types
 from postroom.diagnostics import Problem, SubscriptionChecker
-from postroom.message import Message, declared_types
+from postroom.message import declared_types
 from postroom.route import Routes
-from postroom.store import Query, Store
 
 _REBIND_SECONDS = 15.0
-_SAMPLE = 200
-_ONE_TOPIC_FIX = (
-    "send all types of an aggregate to one topic: set `topic` in their route or in @message. If "
-    "they belong to different aggregates, set each one's current topic explicitly"
-)
 
 
 def unsupported_names(options: ConsumerOptions, broker: object) -> Iterator[Problem]:
@@ -86,41 +77,30 @@ def _missed_topics(options: ConsumerOptions, pattern: str) -> list[str]:
     return sorted(topic for topic in topics if topic and not subscribes_to(options, prefix + topic))
 
 
-def split_keys(options: ConsumerOptions, broker: object) -> Iterator[Problem]:
-    """Yield a problem if types that may share keys arrive on separately ordered topics."""
-    source = options.source
-    # With a source, type names say nothing about topics; `received` watches the deliveries.
-    if _orders_across_topics(broker) or source.topics or source.queue or source.stream:
-        return
-    split: set[str] = set()
-    for first, second in combinations(keyed_types(options.handlers, options.routes or Routes()), 2):
-        # Explicit topics count as separate aggregates, unless they share a key field other than
-        # `id`.
-        related = not (first.explicit and second.explicit) or first.key == second.key != "id"
-        if related and first.topic != second.topic:
-            split |= {first.topic, second.topic}
-    if split:
-        yield _out_of_order("keyed types arrive", split)
-
-
-async def split_keys_in_outbox(options: ConsumerOptions, broker: object) -> Problem | None:
-    """Look for one key on two topics in a sample of the outbox, for keys that `put` was given."""
-    store = options.store
-    routes = options.routes or Routes()
-    if _orders_across_topics(broker) or len(options.topics) <= 1 or not isinstance(store, Store):
+def split_keys(options: ConsumerOptions, broker: object) -> Problem | None:
+    """Return why the consumer is refused, if a default topic would reorder the keys of a field."""
+    source, features = options.source, getattr(broker, "features", None)
+    if features is None or features.ordered_across_topics or not features.ordered_by_key:
         return None
-    topics_of: defaultdict[str, set[str]] = defaultdict(set)
-    by_default: set[str] = set()
-    for entry in await store.find(Query(), limit=_SAMPLE):
-        message = entry.message
-        if message.key is not None and message.topic in options.topics:
-            topics_of[message.key].add(message.topic)
-            route = routes.of_type(message.type)
-            if message.topic == message.type and not (route and route.topic):
-                by_default.add(message.topic)
-    for topics in topics_of.values():
-        if len(topics) > 1 and topics & by_default:
-            return _out_of_order("one key is sent", topics)
+    # With a source, type names say nothing about topics.
+    if source.topics or source.queue or source.stream:
+        return None
+    if not options.ordered or options.versions is not None:
+        return None
+    types = list(keyed_types(options.handlers, options.routes or Routes(), options.name))
+    for derived in (kind for kind in types if not kind.explicit):
+        related = [kind for kind in types if kind.key == derived.key]
+        if any(kind.name != derived.name and kind.topic != derived.topic for kind in related):
+            names = ", ".join(sorted({kind.name for kind in related}))
+            topics = ", ".join(sorted({kind.topic for kind in related}))
+            return Problem(
+                problem=f"the types {names} have the key {derived.key!r}, but arrive on several "
+                f"topics ({topics}), and this broker keeps a key's order only within a topic",
+                fix="give the types one `topic` in their route or in @message (in a running "
+                "system, follow docs/guides/changing.md#change-a-topic). If their keys are "
+                f"unrelated, name each type's current topic, as in topic={derived.topic!r}. If the "
+                "order does not matter, give the consumer ordered=False",
+            )
     return None
 
 
@@ -132,17 +112,10 @@ class SubscriptionChecks:
         self._broker = broker
         self._observers = observers
         self._reported: set[Problem] = set()
-        self._topic_of = BoundedCache[str, str]()
-        """By key. An eviction can miss a warning."""
-        has_one_source = options.source.queue or options.source.stream or len(options.topics) <= 1
-        self._watching = not has_one_source and not _orders_across_topics(broker)
 
     async def before_subscribing(self) -> tuple[str, ...]:
         """Add missing topics to the group if permitted; return why some may still be missing."""
         options = self._options
-        for issue in split_keys(options, self._broker):
-            self._watching = False
-            self._warn(issue)
         issues = list(unsupported_names(options, self._broker))
         if isinstance(broker := self._broker, SubscriptionChecker):
             issues += await broker.check_subscription(options.group, options.topics, repair=True)
@@ -166,28 +139,7 @@ class SubscriptionChecks:
                     self._warn(issue)
             await check(repair=True)
 
-    def received(self, message: Message) -> None:
-        """Warn if a key arrives on two topics; keys passed to `put` are only visible here."""
-        if self._watching and message.key is not None:
-            earlier = self._topic_of.get(message.key, message.topic)
-            self._topic_of[message.key] = message.topic
-            if earlier != message.topic:
-                self._watching = False
-                self._warn(_out_of_order("one key arrived", {earlier, message.topic}))
-
     def _warn(self, issue: Problem) -> None:
         if issue not in self._reported:
             self._reported.add(issue)
             self._observers.emit(warning(self._options.name, issue.problem, issue.fix))
-
-
-def _out_of_order(what: str, topics: set[str]) -> Problem:
-    problem = (
-        f"{what} on several topics ({', '.join(sorted(topics))}), and this broker keeps the order "
-        "of a key only within a topic"
-    )
-    return Problem(problem=problem, fix=_ONE_TOPIC_FIX)
-
-
-def _orders_across_topics(broker: object) -> bool:
-    return getattr(getattr(broker, "features", None), "ordered_across_topics", True)

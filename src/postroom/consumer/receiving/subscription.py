@@ -14,7 +14,7 @@ from postroom.consumer.derived import introduce_consumer, stalled_after
 from postroom.consumer.handler_functions import is_async
 from postroom.consumer.receiving.ack import Acknowledger
 from postroom.consumer.receiving.catch_up import CatchUp
-from postroom.consumer.receiving.checks import SubscriptionChecks
+from postroom.consumer.receiving.checks import SubscriptionChecks, split_keys
 from postroom.consumer.receiving.delivery import (
     DeliveryProcessor,
     StoreFirstWriter,
@@ -24,7 +24,13 @@ from postroom.consumer.receiving.identifier import Identifier
 from postroom.consumer.receiving.identity import identity_error
 from postroom.consumer.receiving.ordering import KeyScheduler
 from postroom.consumer.receiving.stalls import StallMonitor
-from postroom.errors import BrokerUnavailable, CodecUnavailable, StoreError, StoreUnavailable
+from postroom.errors import (
+    BrokerUnavailable,
+    CodecUnavailable,
+    SettingsError,
+    StoreError,
+    StoreUnavailable,
+)
 from postroom.store import Store
 
 _BY_OPERATOR = "an operator paused the consumer"
@@ -79,6 +85,8 @@ class Subscription:
         `prepare` runs before the first subscription, once the database can be used.
         """
         introduce_consumer(self._options, broker)
+        if split := split_keys(self._options, broker):
+            raise SettingsError(f"consumer {self._consumer}: {split.problem}; {split.fix}")
         checks = SubscriptionChecks(self._options, broker, self._observers)
         reason = await unless_stopped(self._probe(), stop)
         if reason is not None:
@@ -185,7 +193,6 @@ class Subscription:
                         if identity_error(identified) is not None:
                             await self._add_unidentified(delivery, identified, worker)
                             continue
-                        checks.received(identified.message)
                         worker.add(identified)
             finally:
                 self._ending = True
