@@ -1,6 +1,8 @@
 """The engine of `from_url`: other clients' options, idle connections, and engine options."""
 
 import asyncio
+import os
+import socket
 import subprocess
 import sys
 from unittest.mock import Mock
@@ -8,11 +10,13 @@ from unittest.mock import Mock
 import pytest
 from sqlalchemy import URL, create_engine, event, make_url, text
 from sqlalchemy.exc import OperationalError
+from sqlalchemy.util import greenlet_spawn
 
 from postroom import Postroom
 from postroom.app.wiring import resources_of
 from postroom.connections.logins import connect_failure
 from postroom.errors import SettingsError
+from postroom.sessions.liveness import _descriptor
 from tests.support import mysql
 from tests.support.engines import engine_query
 from tests.support.servers import client as import_client
@@ -41,6 +45,47 @@ async def test_postgresql_clients_read_the_same_options(postgresql_url):
 
     async with engine_query(f"{postgresql_url}?{options}") as scalar:
         assert await scalar("show search_path") == "a, b"
+
+
+async def tcp_options(url):
+    """Return the keepalive switch, its idle seconds, and the limit on unacknowledged data."""
+    database = resources_of(Postroom.from_url(url)).database
+
+    def read():
+        with database.engine.connect() as connection:
+            descriptor = _descriptor(connection.connection.driver_connection)
+            with socket.socket(fileno=os.dup(descriptor)) as duplicate:
+                return (
+                    duplicate.getsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE),
+                    duplicate.getsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPIDLE),
+                    duplicate.getsockopt(socket.IPPROTO_TCP, socket.TCP_USER_TIMEOUT),
+                )
+
+    try:
+        return await greenlet_spawn(read)
+    finally:
+        await database.release()
+
+
+LINUX = pytest.mark.skipif(sys.platform != "linux", reason="reads Linux's socket options")
+
+
+@LINUX
+@POSTGRESQL
+async def test_postgresql_connections_notice_a_silent_network(postgresql_url):
+    assert await tcp_options(postgresql_url) == (1, 30, 60_000)
+
+
+@LINUX
+@MYSQL
+async def test_mysql_connections_notice_a_silent_network(mysql_url):
+    assert await tcp_options(mysql_url) == (1, 30, 60_000)
+
+
+@LINUX
+@POSTGRESQL
+async def test_the_url_overrides_the_network_timeouts_of_libpq(server):
+    assert await tcp_options(f"{server.url}?keepalives_idle=7&tcp_user_timeout=0") == (1, 7, 0)
 
 
 @POSTGRESQL

@@ -23,6 +23,7 @@ from sqlalchemy import Engine, event, make_url
 
 from postroom.connections import mysql_errors
 from postroom.connections.outages import too_many_connections
+from postroom.sessions import liveness
 from postroom.sessions.store_url import CLIENT_ARGUMENTS, store_url
 
 if TYPE_CHECKING:
@@ -30,8 +31,14 @@ if TYPE_CHECKING:
 
 _Connect = Callable[..., Any]
 
-_ASYNCPG_TIMEOUT = 60.0
-"""Its own default, in seconds."""
+_CONNECT_TIMEOUT = 60.0
+"""In seconds; the default of asyncpg."""
+_LIBPQ_TIMEOUTS: dict[str, Any] = {
+    "keepalives_idle": liveness.KEEPALIVE_IDLE,
+    "keepalives_interval": liveness.KEEPALIVE_INTERVAL,
+    "keepalives_count": liveness.KEEPALIVE_COUNT,
+    "tcp_user_timeout": liveness.UNACKNOWLEDGED_MS,
+}
 _MYSQL_COMMON = (
     *("charset", "use_unicode", "init_command", "sql_mode", "autocommit", "client_flag"),
     "local_infile",
@@ -76,6 +83,8 @@ def connect_like_store(engine: Engine) -> None:
         return chosen(*positional, **given)
 
     dialect.connect = connect
+    if dialect.driver == "asyncpg" or dialect.driver in _MYSQL_OPTIONS:
+        event.listen(engine, "connect", liveness.set_network_timeouts, insert=True)
 
 
 def _without_options(
@@ -89,7 +98,7 @@ def _without_options(
 def _asyncpg(connect: _Connect, url: str) -> _Connect:
     from postroom.stores.postgresql.connector import Connector
 
-    connector = Connector(url, timeout=_ASYNCPG_TIMEOUT, password=None)
+    connector = Connector(url, timeout=_CONNECT_TIMEOUT, password=None)
     accepted = {*CLIENT_ARGUMENTS, "prepared_statement_cache_size", "command_timeout"}
 
     def connect_asyncpg(**given: Any) -> Any:
@@ -106,6 +115,9 @@ def _connect_libpq(connect: _Connect, url: str, /, *positional: Any, **given: An
 
     arguments = _without_options(given, url, keep=("host", "port"))
     arguments |= libpq_options(url, os.environ)
+    arguments = _LIBPQ_TIMEOUTS | arguments
+    if "PGCONNECT_TIMEOUT" not in os.environ:
+        arguments.setdefault("connect_timeout", int(_CONNECT_TIMEOUT))
     if arguments.get("sslrootcert") == "system":
         # The OpenSSL inside a binary wheel looks for them where the wheel was built.
         arguments["sslrootcert"] = ssl.get_default_verify_paths().cafile or "system"

@@ -1,10 +1,13 @@
-"""Replace a pooled connection that was ended while it was idle.
+"""Replace a pooled connection that was ended while it was idle, and notice a silent network.
 
 SQLAlchemy's `pool_pre_ping` would add a round trip to every transaction of a busy worker.
 """
 
+import os
 import select
+import socket
 import time
+from contextlib import suppress
 from typing import Any
 
 from sqlalchemy import Engine, event
@@ -15,6 +18,31 @@ _PING_AFTER = 1.0
 _REPLACE_AFTER = 180.0
 """Gateways forget a connection after a few idle minutes, and a ping would then hang."""
 _RETURNED_AT = "postroom_returned_at"
+KEEPALIVE_IDLE, KEEPALIVE_INTERVAL, KEEPALIVE_COUNT = 30, 10, 3
+UNACKNOWLEDGED_MS = 60_000
+"""The server's kernel answers during a slow statement, so these limit only the network."""
+_TCP_OPTIONS = {
+    "TCP_KEEPIDLE": KEEPALIVE_IDLE,
+    "TCP_KEEPALIVE": KEEPALIVE_IDLE,  # its name on macOS
+    "TCP_KEEPINTVL": KEEPALIVE_INTERVAL,
+    "TCP_KEEPCNT": KEEPALIVE_COUNT,
+    "TCP_USER_TIMEOUT": UNACKNOWLEDGED_MS,
+}
+
+
+def set_network_timeouts(_connection: object, record: Any) -> None:
+    """Make a new connection fail after a minute without an answer; libpq does that itself."""
+    descriptor = _descriptor(record.driver_connection)
+    if descriptor is None or descriptor < 0:
+        return
+    is_blocking = os.name != "posix" or os.get_blocking(descriptor)
+    with suppress(OSError), socket.socket(fileno=socket.dup(descriptor)) as duplicate:
+        if socket.getdefaulttimeout() is not None:  # it has changed the mode that both share
+            duplicate.setblocking(is_blocking)
+        duplicate.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
+        for name, value in _TCP_OPTIONS.items():
+            if hasattr(socket, name):  # a Unix socket refuses them
+                duplicate.setsockopt(socket.IPPROTO_TCP, getattr(socket, name), value)
 
 
 def check_idle_connections(engine: Engine) -> None:
@@ -58,9 +86,9 @@ def _has_input(client: Any) -> bool:
 
 def _descriptor(client: Any) -> int | None:
     """Return that of the client's socket: -1 if it is closed, and None if it is not known."""
-    socket = getattr(client, "_sock", None) or client  # PyMySQL
-    if hasattr(socket, "fileno"):
-        return int(socket.fileno())
+    owner = getattr(client, "_sock", None) or client  # PyMySQL
+    if hasattr(owner, "fileno"):
+        return int(owner.fileno())
     for name in ("_transport", "_writer"):  # asyncpg and asyncmy; aiomysql
         if hasattr(client, name):
             stream = getattr(client, name)
