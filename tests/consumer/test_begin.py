@@ -2,7 +2,7 @@
 
 import asyncio
 import sqlite3
-from contextlib import closing, contextmanager, nullcontext, suppress
+from contextlib import closing, contextmanager, suppress
 from dataclasses import replace
 
 import pymysql
@@ -114,18 +114,17 @@ async def test_a_savepoint_is_refused(server):
 
 
 @pytest.mark.parametrize("mode", ["direct", "store-first", "broker"])
-async def test_another_database_is_refused_unless_nothing_is_stored(simple, tmp_path, mode):
+async def test_another_database_is_refused(simple, tmp_path, mode):
     other = SqliteStore(tmp_path / "other.db")
     await other.open()
     await other.migrate()
     await simple.publish(OrderPlaced("ann", 1))
-    works = mode == "broker"
 
-    with nullcontext() if works else pytest.raises(SettingsError, match="a different database"):
+    with pytest.raises(SettingsError, match="a different database"):
         await simple.consume(replace(simple.consumer(mode=mode), store=other), until=simple.done(1))
 
     await other.close()
-    assert simple.count(events.Warned) == len(simple.effects()) == works
+    assert simple.effects() == []
 
 
 @pytest.mark.parametrize(("mode", "batch"), [("direct", 1), ("broker", 2), ("store-first", 1)])

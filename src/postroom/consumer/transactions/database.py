@@ -360,7 +360,6 @@ class ConsumerDatabase:
 
     async def _require_commits(self) -> None:
         name = self._options.name
-        needs_store = self._options.mode != "broker"
         server = None if self._stepping else await self.fence.store_server(max_age=math.inf)
         problem = await self._commits.problem(wait_for_store=not self._stepping)
         if problem is None:
@@ -372,7 +371,7 @@ class ConsumerDatabase:
             raise StoreUnavailable("the database failed over during the check of `begin`")
         # Tests call `step` inside a transaction that they roll back.
         in_test = self._stepping and problem in (NOT_VISIBLE, OTHER_DATABASE)
-        if not in_test and (needs_store or problem != OTHER_DATABASE):
+        if not in_test:
             raise SettingsError(f"consumer {name} cannot start: {problem.problem}; {problem.fix}")
         self._observers.emit(warning(name, problem.problem, problem.fix))
 
