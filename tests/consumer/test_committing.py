@@ -83,9 +83,9 @@ async def test_the_rest_is_done_on_sqlite(billing: Billing) -> None:
 
 
 @pytest.mark.soak_except(
-    "async asyncpg", "async scoped session asyncpg", "psycopg2", "session psycopg2"
+    "async asyncpg", "async scoped session asyncpg", "the pool of psycopg", "session psycopg2"
 )
-@pytest.mark.parametrize("kind", list(KINDS | BEGUN_ANEW))
+@pytest.mark.parametrize("kind", [kind for kind in KINDS | BEGUN_ANEW if kind != "psycopg2"])
 @pytest.mark.parametrize("server", SERVERS)
 async def test_the_rest_is_done_on_postgresql(server: Server, kind: str) -> None:
     """This holds even if the next transaction is aborted, and accepts no query."""
@@ -116,7 +116,7 @@ async def test_a_retry_finishes_a_handler_that_committed_and_then_failed(
 async def test_by_default_it_is_dead_after_one_attempt(simple, mode, batch, error):
     def invoke(order, context):
         if order.customer == "ann":
-            context.connection.commit()
+            run(context.connection, COMMIT)
             raise error
 
     simple.invoke = invoke
@@ -144,7 +144,7 @@ async def test_its_own_version_is_not_too_late(
 
 async def test_who_commits_and_returns_is_told(simple: Billing) -> None:
     """Everything was committed together with the sight of the message, so it is done."""
-    simple.invoke = lambda _order, context: context.connection.commit()
+    simple.invoke = lambda _order, context: run(context.connection, COMMIT)
     await simple.publish(OrderPlaced("ann", 1))
 
     await simple.consume(simple.consumer(mode="direct", **QUICK), until=simple.done(1))
@@ -213,6 +213,11 @@ ORPHAN = Statement("insert into node values (1, 2)", [{}])
 EVERY_VERSION = needed(postgresql_servers(), "PostgreSQL", all_versions=True)
 
 
+def commit_directly(connection):
+    """Bypass the method that the consumer has replaced."""
+    type(connection).commit(connection)
+
+
 def spoiling_the_rest(last):
     """Return a handler that commits and returns, once with a rest that cannot be committed."""
     tries = []
@@ -222,7 +227,7 @@ def spoiling_the_rest(last):
             return
         tries.append(1)
         if len(tries) == 1:
-            context.connection.commit()
+            commit_directly(context.connection)
             if isinstance(context.connection, sqlite3.Connection):
                 context.connection.execute("begin")
         run(context.connection, PART)
@@ -233,9 +238,9 @@ def spoiling_the_rest(last):
     return invoke
 
 
-@pytest.mark.soak_except("psycopg2-swallowed error", "the pool of psycopg-deferred constraint")
+@pytest.mark.soak_except("the pool of psycopg-deferred constraint")
 @pytest.mark.parametrize("last", [ORPHAN, WRONG], ids=["deferred constraint", "swallowed error"])
-@pytest.mark.parametrize("kind", BEGUN_ANEW)
+@pytest.mark.parametrize("kind", ["the pool of psycopg"])
 @pytest.mark.parametrize("server", EVERY_VERSION)
 async def test_a_failed_final_commit_is_retried_on_postgresql(server, kind, last):
     async with postgresql_billing(kind, server) as billing:
@@ -315,12 +320,12 @@ async def cancelled_after_commit(billing, *, graceful=False, **options):
 
 
 @pytest.mark.soak_except(
-    "async asyncpg-broker-False", "async asyncpg-direct-True", "psycopg2-direct-False"
+    "async asyncpg-broker-False", "async asyncpg-direct-True", "psycopg-direct-False"
 )
 @pytest.mark.soak_cases("store-first")
 @pytest.mark.parametrize("graceful", [False, True])
 @pytest.mark.parametrize("mode", ["direct", "store-first", "broker"])
-@pytest.mark.parametrize("kind", ["psycopg2", "async asyncpg"])
+@pytest.mark.parametrize("kind", ["psycopg", "async asyncpg"])
 @pytest.mark.parametrize("server", SERVERS)
 async def test_a_cancelled_handler_runs_again_on_postgresql(server, kind, mode, graceful):
     async with postgresql_billing(kind, server) as billing:

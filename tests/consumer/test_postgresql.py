@@ -117,7 +117,7 @@ async def test_a_handler_that_rolls_back_and_goes_on_has_failed(server: Server, 
 
         def invoke(_order: OrderPlaced, context: Any) -> None:
             if context.attempt == 1:
-                context.connection.rollback()
+                type(context.connection).rollback(context.connection)  # a real one
             take(context.connection)
 
         billing.invoke = invoke

@@ -1,140 +1,30 @@
-"""A handler calls code that commits, with and without `savepoint_commits`."""
+"""A handler calls code that commits or rolls back its session."""
 
 import asyncio
-import sqlite3
 import threading
-from contextlib import AsyncExitStack, asynccontextmanager, closing, suppress
-from pathlib import Path
+from contextlib import suppress
 
 import pytest
 import sqlalchemy as sa
 from flask import Flask
 from flask_sqlalchemy import SQLAlchemy
-from sqlalchemy.ext.asyncio import async_scoped_session, async_sessionmaker, create_async_engine
-from sqlalchemy.orm import DeclarativeBase, Mapped, mapped_column, scoped_session, sessionmaker
+from sqlalchemy.ext.asyncio import async_scoped_session
+from sqlalchemy.orm import scoped_session
 
 from postroom import Consumer, Context, Postroom, RetryPolicy, Settings, events
-from postroom.connections import sqlite3_transactions
 from postroom.connections.sqlalchemy import begin_immediately
 from postroom.consumer import Result
-from postroom.errors import SettingsError
-from postroom.integrations.django import DjangoConsumer
 from postroom.integrations.flask import FlaskPostroom
 from postroom.sessions.outbox import SessionOutbox
-from postroom.stores.sqlite import SqliteStore
 from postroom.testing.delivering import deliver
 from postroom.testing.harness import Harness
-from tests.connections.mysql import mysql_place, result
-from tests.consumer.conftest import SHORT, Billing, Invoiced, OrderPlaced, _message
-from tests.consumer.postgresql import SERVERS, TABLES
-from tests.support.postgresql import reused_sandbox
+from tests.consumer.conftest import Invoiced, OrderPlaced, _message
+from tests.consumer.postgresql import SERVERS
+from tests.consumer.shop import EFFECT, PLACES, Effect, create, on, query_file, shop_on
 from tests.support.servers import mysql_servers, needed
 
-EFFECT = "create table effect (consumer text, customer text, number int unique)"
-ASYNC_DRIVERS = {"aiosqlite", "asyncpg", "aiomysql"}
 
-
-class Base(DeclarativeBase):
-    pass
-
-
-class Effect(Base):
-    __tablename__ = "effect"
-
-    number: Mapped[int] = mapped_column(primary_key=True, autoincrement=False)
-    customer: Mapped[str] = mapped_column(default="ann")
-
-
-class Shop(Billing):
-    """An application whose handlers get a sync session, also on an async engine."""
-
-    def __init__(self, engine, store, query):
-        super().__init__("", Path())
-        self.engine, self.store, self.query = engine, store, query
-        self.is_async = engine.dialect.is_async
-        self.sessions = (async_sessionmaker if self.is_async else sessionmaker)(engine)
-
-    def plain(self, service, *, inbox=True, **options):
-        """Return a consumer without the option."""
-        self.app = Postroom.from_engine(self.sessions, store=self.store, settings=Settings())
-        options.setdefault("retry", SHORT)
-        consumer = self.app.consumer("billing", observers=[self.events.append], **options)
-
-        def handle(order, context):
-            service(context.connection, order, context)
-
-        async def handle_async(order, context):
-            await context.connection.run_sync(service, order, context)
-
-        consumer.on(OrderPlaced, inbox=inbox)(handle_async if self.is_async else handle)
-        return consumer
-
-    def calling(self, service, **options):
-        return self.plain(service, savepoint_commits=True, **options)
-
-    def numbers(self):
-        return sorted(number for (number,) in self.query("select number from effect"))
-
-    def sent(self):
-        rows = self.query("select type from postroom_outbox where route = 'default'")
-        return len(rows)
-
-    def errors(self):
-        kinds = events.HandlerFailed | events.DeadLettered
-        return [event.error for event in self.events if isinstance(event, kinds)]
-
-
-def query_file(path, sql):
-    with closing(sqlite3.connect(path)) as connection:
-        return connection.execute(sql).fetchall()
-
-
-@asynccontextmanager
-async def shop_on(driver, server, tmp_path):
-    is_async = driver in ASYNC_DRIVERS
-    async with AsyncExitStack() as stack:
-        if server is None:
-            path = tmp_path / "shop.db"
-            query_file(path, EFFECT)
-            create = create_async_engine if is_async else sa.create_engine
-            engine = create(f"sqlite+{driver}:///{path}")
-            shop = Shop(engine, SqliteStore(path), lambda sql: query_file(path, sql))
-        else:
-            is_postgresql = server.url.startswith("postgres")
-            opening = reused_sandbox(server.url, *TABLES) if is_postgresql else mysql_place(server)
-            place = stack.enter_context(opening)
-            engine = (place.async_engine if is_async else place.engine)(driver)
-            shop = Shop(engine, place.store, place.query)
-        stack.push_async_callback(lambda: result(engine.dispose()))
-        for part in (shop.store, shop.broker):
-            await part.open()
-            stack.push_async_callback(part.close)
-        if server is None:
-            await shop.store.migrate()
-        yield shop
-
-
-def on(servers, *drivers):
-    """The first driver on the first server is quick to check; the others are left to the soak."""
-    return [
-        pytest.param(
-            (driver, *server.values),
-            id=f"{server.id}-{driver}",
-            marks=[*server.marks, *([pytest.mark.soak] if index else [])],
-        )
-        for server in servers
-        for index, driver in enumerate(drivers)
-    ]
-
-
-@pytest.fixture(
-    params=[
-        pytest.param(("pysqlite", None), id="pysqlite"),
-        pytest.param(("aiosqlite", None), id="aiosqlite", marks=pytest.mark.soak),
-        *on(SERVERS[:1], "asyncpg", "psycopg", "psycopg2"),
-        *on(needed(mysql_servers(), "MySQL"), "pymysql", "aiomysql"),
-    ]
-)
+@pytest.fixture(params=PLACES)
 async def shop(request, tmp_path):
     async with shop_on(*request.param, tmp_path) as opened:
         yield opened
@@ -144,13 +34,6 @@ async def shop(request, tmp_path):
 async def local(tmp_path):
     async with shop_on("pysqlite", None, tmp_path) as opened:
         yield opened
-
-
-def create(session, order, _context=None):
-    effect = Effect(number=order.number)
-    session.add(effect)
-    session.commit()
-    return effect.customer
 
 
 async def test_a_failure_after_the_commit_and_a_duplicate_leave_one_effect(shop):
@@ -223,7 +106,7 @@ async def test_a_rollback_in_a_batch_leaves_the_other_messages_alone(shop):
 
 
 async def test_a_batch_handler_may_commit_for_each_event(local):
-    options = {"store": local.store, "batch": 10, "concurrency": 1, "savepoint_commits": True}
+    options = {"store": local.store, "batch": 10, "concurrency": 1}
     consumer = Consumer("billing", begin=local.sessions.begin, **options)
     sizes = []
 
@@ -336,16 +219,26 @@ async def test_a_listener_may_put_into_a_bound_outbox_at_the_real_commit(local):
     assert (local.errors(), local.sent()) == ([], 2)
 
 
-async def test_listeners_run_at_each_commit_and_last_at_the_real_one(local):
-    visible = []
+@pytest.mark.parametrize("option", [False, True])
+async def test_an_after_commit_listener_runs_once_after_the_real_commit(local, option):
+    seen = []
 
     def service(session, order, _context):
-        sa.event.listen(session, "after_commit", lambda _: visible.append(local.numbers()))
-        create(session, order)
+        effect = Effect(number=order.number)
+        sa.event.listen(
+            session, "after_commit", lambda _: seen.append((local.numbers(), effect.customer))
+        )
+        session.add(effect)
+        session.commit()
+        session.commit()
+        session.close()
+        assert not order.trouble
 
-    await deliver(local.calling(service), OrderPlaced("ann", 1))
+    consumer = local.calling(service, savepoint_commits=option)
 
-    assert visible == [[], [], [1]]
+    await deliver(consumer, OrderPlaced("ann", 1), OrderPlaced("bob", 2, "fails"))
+
+    assert seen == [([1], "ann")]
 
 
 @pytest.mark.parametrize("driver", ["pysqlite", "aiosqlite"])
@@ -356,7 +249,7 @@ async def test_a_scoped_session_stays_in_the_transaction_after_remove(driver, tm
         else:
             scoped = scoped_session(shop.sessions)
         app = Postroom.from_engine(scoped, store=shop.store, settings=Settings())
-        consumer = app.consumer("billing", savepoint_commits=True, mode="broker")
+        consumer = app.consumer("billing", mode="broker")
 
         def handle(order):
             for number in (order.number, order.number + 10):
@@ -472,7 +365,9 @@ async def test_a_deadlock_counts_no_attempt(place, tmp_path):
     async with shop_on(*place, tmp_path) as shop:
         await shop.publish(OrderPlaced("ann", 1), OrderPlaced("bob", 2))
 
-        await shop.consume(shop.calling(service), until=lambda: shop.count(events.Committed) == 2)
+        await shop.consume(
+            shop.calling(service, concurrency=2), until=lambda: shop.count(events.Committed) == 2
+        )
 
         assert (shop.numbers(), shop.errors()) == ([1, 2], [])
         assert shop.query("select distinct pieces from stock") == [(98,)]
@@ -485,7 +380,7 @@ async def test_flask_sqlalchemy(local, batch):
     db = SQLAlchemy(flask, engine_options={"poolclass": sa.NullPool})
     postroom = FlaskPostroom(db, flask)
     options = {"batch": batch, "concurrency": 1, "retry": RetryPolicy(max_attempts=1)}
-    billing = postroom.consumer("billing", savepoint_commits=True, **options)
+    billing = postroom.consumer("billing", **options)
 
     @billing.on(OrderPlaced)
     def handle(order):
@@ -510,8 +405,8 @@ def test_tasks_and_the_harness(tmp_path):
     query_file(path, EFFECT)
     engine = begin_immediately(sa.create_engine(f"sqlite:///{path}", poolclass=sa.NullPool))
     app = Postroom.from_engine(engine, settings=Settings())
-    app.consumer("tasks", broker=None, savepoint_commits=True)
-    billing = app.consumer("billing", savepoint_commits=True)
+    app.consumer("tasks", broker=None)
+    billing = app.consumer("billing")
 
     @app.task(name="bill")
     def bill(context: Context, number: int) -> None:
@@ -537,67 +432,93 @@ def test_tasks_and_the_harness(tmp_path):
     assert query_file(path, "select number from effect") == [(1,), (11,)]
 
 
-@pytest.mark.parametrize("yields", ["sqlite3.Connection", "SQLAlchemy Connection", "twophase"])
-async def test_a_begin_without_savepoints_is_refused_at_the_start(local, yields):
-    with closing(sqlite3_transactions(local.engine.url.database)) as on_sqlite3:
-        begin = {
-            "sqlite3.Connection": on_sqlite3,
-            "SQLAlchemy Connection": local.engine.begin,
-            "twophase": sessionmaker(local.engine, twophase=True).begin,
-        }[yields]
+@pytest.mark.parametrize("option", [False, True])
+async def test_a_rollback_before_the_first_commit_repeats_one_run(shop, option):
+    runs = []
 
-        with pytest.raises(SettingsError, match=f"cannot use savepoint_commits.*{yields}"):
-            await local.calling(create, begin=begin).run(local.broker, asyncio.Event())
+    def get_or_create(session, order, context):
+        runs.append(context.attempt)
+        shop.app.put(session, Invoiced("ann", -1))
+        try:
+            create(session, OrderPlaced("ann", 0))
+        except sa.exc.IntegrityError:
+            session.rollback()
+        session.add(Effect(number=order.number))
 
+    await deliver(shop.calling(create), OrderPlaced("ann", 0))
+    if shop.engine.dialect.name != "sqlite":
+        shop.query("create unique index one_each on effect (number)")
+    shop.events.clear()
+    consumer = shop.calling(get_or_create, savepoint_commits=option)
+    await shop.publish(OrderPlaced("ann", 1), OrderPlaced("ann", 2))
 
-def test_it_is_refused_if_no_handler_has_a_transaction(tmp_path):
-    store = SqliteStore(tmp_path / "shop.db")
-    consumer = Consumer("mail", begin=sessionmaker().begin, store=store, savepoint_commits=True)
-    consumer.on(OrderPlaced, transaction=False)(lambda _order: None)
+    try:
+        await shop.consume(consumer, until=shop.done(2))
+    finally:
+        if shop.engine.dialect.name in ("mysql", "mariadb"):  # tests share the table
+            shop.query("drop index one_each on effect")
 
-    with pytest.raises(SettingsError, match="savepoint_commits has no effect"):
-        consumer.check()
-
-
-def test_django_refuses_it():
-    with pytest.raises(SettingsError, match="savepoint_commits is for SQLAlchemy sessions"):
-        DjangoConsumer("billing", savepoint_commits=True)
-
-
-def roll_back_and_read(session, _order, _context):
-    session.rollback()
-    session.get(Effect, 1)
+    assert (shop.numbers(), shop.sent(), shop.errors()) == ([0, 1, 2], 0, [])
+    assert runs == [1] * (2 if option else 3)
 
 
-@pytest.mark.parametrize(
-    "service",
-    [
-        create,
-        roll_back_and_read,
-        pytest.param(lambda session, *_: session.rollback(), id="rollback"),
-        pytest.param(lambda session, *_: session.begin(), id="begin"),
-    ],
-)
-async def test_without_the_option_the_dead_letter_names_it(local, service):
-    consumer = local.plain(service, retry=RetryPolicy(max_attempts=1))
+async def test_a_handler_that_rolls_back_and_raises_runs_once(local):
+    runs = []
 
-    results = await deliver(consumer, OrderPlaced("ann", 1))
+    def service(session, order, _context):
+        runs.append(order.number)
+        session.add(Effect(number=order.number))
+        session.flush()
+        session.rollback()
+        raise ValueError("declined")
 
-    ((error,),) = local.query("select error from postroom_outbox")
-    assert results == [Result.DEAD]
-    assert "set savepoint_commits=True on the consumer" in error
+    consumer = local.calling(service, retry=RetryPolicy(max_attempts=1))
+
+    assert await deliver(consumer, OrderPlaced("ann", 1)) == [Result.DEAD]
+    assert (runs, local.numbers()) == ([1], [])
+    assert local.errors()[0].startswith("ValueError: declined")
+
+
+async def test_a_handler_that_never_commits_gets_no_savepoint(shop):
+    statements = []
+
+    def service(session, order, _context):
+        sa.event.listen(session.connection(), "before_cursor_execute", note, named=True)
+        session.add(Effect(number=order.number))
+        session.flush()
+        statements.append("returned")
+
+    def note(statement, **_):
+        statements.append(statement.split()[0].lower())
+
+    await deliver(shop.calling(service), OrderPlaced("ann", 1))
+
+    assert statements[:2] == ["insert", "returned"]
+    assert "savepoint" not in statements
+
+
+async def test_the_commit_of_the_sessions_connection_is_not_real(local):
+    def service(session, order, _context):
+        session.add(Effect(number=order.number))
+        session.flush()
+        session.connection().commit()
+        assert not order.trouble
+
+    await deliver(local.calling(service), OrderPlaced("ann", 1, "fails"), OrderPlaced("bob", 2))
+
+    assert local.numbers() == [2]
 
 
 @pytest.mark.parametrize(
     "options", [{}, {"mode": "store-first"}, {"batch": 10, "concurrency": 1}], ids=str
 )
-async def test_without_the_option_a_handler_that_commits_last_counts_as_handled(local, options):
+async def test_a_handler_that_commits_last_counts_as_handled(local, options):
     def service(session, order, _context):
         session.add(Effect(number=order.number))
         if order.number:
             session.commit()
 
-    consumer = local.plain(service, **options)
+    consumer = local.calling(service, **options)
     await local.publish(*(OrderPlaced(f"c{number}", number) for number in range(3)))
 
     await local.consume(

@@ -50,7 +50,7 @@ async def test_a_rollback_by_the_handler_does_not_lose_the_effect(billing):
 
 
 async def test_a_commit_by_the_handler_is_not_repeated(simple):
-    simple.invoke = lambda _order, context: context.connection.commit()
+    simple.invoke = lambda _order, context: context.connection.execute("commit")
     await simple.publish(*orders(1, keys=1))
     await simple.consume(without_inbox(simple), until=lambda: simple.count(events.DeadLettered))
 

@@ -12,7 +12,7 @@ from sqlalchemy import NullPool
 from postroom import RetryPolicy, Route
 from postroom.codecs import encode
 from postroom.consumer import Result
-from postroom.errors import NoTransaction, SettingsError
+from postroom.errors import SettingsError
 from postroom.integrations.celery import CeleryOutbox
 from postroom.integrations.flask import FlaskPostroom
 from postroom.testing.delivering import deliver
@@ -148,16 +148,21 @@ def test_a_write_in_a_nested_context_is_not_dropped(tmp_path):
         handle(app, postroom)
 
 
-def test_a_handler_cannot_replace_its_session(tmp_path):
+def test_a_removed_session_stays_in_the_handlers_transaction(tmp_path):
     app, postroom = extension(tmp_path)
 
     @postroom.consumer("billing").on(OrderPlaced)
     def replace_session(_order):
         db.session.remove()
-        pytest.fail("each attempt could now commit a write without the inbox row")
+        db.session.add(Invoice(text="1"))
+        db.session.commit()
+        raise KeyError
 
-    with pytest.raises(NoTransaction, match=r"called remove\(\)"):
+    with pytest.raises(KeyError):
         handle(app, postroom)
+
+    with app.app_context():
+        assert db.session.scalars(db.select(Invoice.text)).all() == []
 
 
 def test_run_sync_reads_g_and_a_teardown_may_commit(tmp_path):

@@ -192,10 +192,10 @@ def test_a_flask_handler_that_commits(engine, order_id):
         db.session.commit()
 
     with Harness(postroom.for_app(flask)) as outbox:
-        line, finding = findings(billing, outbox.check_handler)[0]
+        outbox.check_handler(billing, OrderPlaced("1"))
 
-    assert line == "db.session.commit()"
-    assert finding.startswith("the handler ends its transaction")
+    with flask.app_context():
+        assert db.session.query(Order).count() == 1
 
 
 @on_sqlite
@@ -205,7 +205,7 @@ def test_a_commit_on_a_plain_connection(app, engine, then):
 
     @billing.on(OrderPlaced)
     def bill(_order, context):
-        context.connection.commit()
+        context.connection.execute("commit")
         context.connection.execute(then)
 
     ((line, finding),) = findings(billing)

@@ -56,34 +56,26 @@ _NONCE = "cast(:nonce as bigint)"
 """A number in the built-in INSERT of an inbox row."""
 _RELEASE = "release"
 """The name of a marker that releases a savepoint."""
-SAVEPOINT_HINT = (
-    "if the handler calls code that commits or rolls back a SQLAlchemy session, set "
-    "savepoint_commits=True on the consumer"
-)
 ENDED = (
     "the handler committed or rolled back the transaction, or closed the connection; leave that "
     "to the consumer, which commits the effect together with the inbox row (or it continued after "
     "a failed statement, and PostgreSQL turns the commit into a rollback: use a savepoint; or "
-    "it continued after a deadlock, which rolls back everything: let that error propagate); "
-    + SAVEPOINT_HINT
+    "it continued after a deadlock, which rolls back everything: let that error propagate)"
 )
 ENDED_BY_HANDLER = "the handler ended the consumer's transaction"
 """The start of the stored error of `EndedByHandler`."""
-_SESSION_REFUSALS = (
-    "Can't operate on closed transaction inside context manager",
-    "A transaction is already begun on this Session",
-)
-"""SQLAlchemy gives these errors no code."""
-
-
-def needs_savepoint_hint(error: BaseException) -> bool:
-    """Return whether SQLAlchemy has refused a `begin()`, or a statement after a `rollback()`."""
-    return is_sqlalchemy(error) and str(error).startswith(_SESSION_REFUSALS)
 
 
 class _Setting(NamedTuple):
     name: str
     value: str
+
+
+class SavepointNeededError(Exception):
+    """The handler has rolled back without a savepoint, and must run again with one."""
+
+    def __init__(self) -> None:
+        super().__init__("the handler has rolled back; it runs again, in a savepoint")
 
 
 class EndedByHandler(NoTransaction):
@@ -93,9 +85,8 @@ class EndedByHandler(NoTransaction):
         """`reason` is what the attempt failed with."""
         super().__init__(
             f"{ENDED_BY_HANDLER} and then failed. It is not retried, because that would repeat "
-            "what it has committed: check its writes before a replay, and use flush() or a "
-            "savepoint in place of commit() and rollback(), or transaction=False; "
-            f"{SAVEPOINT_HINT}. It failed with {reason}"
+            "what it has committed: check its writes before a replay, and use a savepoint in "
+            f"place of COMMIT and ROLLBACK, or transaction=False. It failed with {reason}"
         )
 
 
@@ -251,8 +242,7 @@ class _RowlessGuard(CommitGuard):
 
 def _refuse_commit() -> None:
     raise NoTransaction(
-        "the handler tried to commit, and was rolled back; leave that to the consumer; "
-        + SAVEPOINT_HINT
+        "the handler tried to commit, and was rolled back; leave that to the consumer"
     )
 
 
@@ -381,6 +371,7 @@ async def commits_blocked(joined: JoinedTransaction) -> AsyncIterator[bool]:
     await joined.run(_BLOCK_COMMITS)
     yield True
     try:
+        await joined.require()
         await joined.run(_ALLOW_COMMITS)
     except Exception as error:
         if _is_gone(error):

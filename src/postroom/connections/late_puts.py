@@ -60,7 +60,7 @@ class LastCommit:
 
 @dataclass(slots=True)
 class SavepointPuts:
-    """The puts that directly follow a commit which `savepoint_commits` has made a savepoint."""
+    """The puts that directly follow a commit which has ended only a savepoint."""
 
     has_committed: bool = False
     waiting: set[LatePut] = field(default_factory=set)
@@ -71,7 +71,7 @@ class SavepointPuts:
         """Return the cause and the fix."""
         puts = sorted({f"{put.line} ({', '.join(sorted(put.types))})" for put in self.discarded})
         return (
-            f"the put at {' and '.join(puts)} followed a commit under savepoint_commits, and a "
+            f"the put at {' and '.join(puts)} followed a commit that ended a savepoint, and a "
             "rollback() or close() discarded it, but not that commit. Call commit() after the put; "
             "if it belongs to the work that was rolled back, put it after that work's first change"
         )

@@ -4,141 +4,292 @@ During a handler or a producer's block, the session's own transaction is set asi
 joins it with `join_transaction_mode="create_savepoint"`. The session stays the same object, so it
 keeps its class, listeners and `info`, and its place in a scoped session.
 
-Each handler starts without a transaction of the session, like a request. Its `commit()`, or the end
-of `with session.begin():`, releases the savepoint and expires objects as `expire_on_commit` says.
-`rollback()`, `close()` and `remove()` discard nothing of a middleware or of another message in a
-batch. When the handler returns, its remaining work is committed in the same way. Each transaction
-of the session that runs a statement costs a `SAVEPOINT` and its release; SQLite needs no setup for
-that. A deadlock on MySQL removes the savepoint: the called code gets error 1305, and the whole
-attempt is retried.
+A handler keeps the session's transaction until its first `commit()` or `begin()`, unless it starts
+with a savepoint; see `handler_commits`. Its `commit()`, or the end of `with session.begin():`,
+releases the savepoint and expires objects as `expire_on_commit` says. `rollback()`, `close()` and
+`remove()` discard nothing of a middleware or of another message in a batch. When the handler
+returns, its remaining work is committed in the same way. Each transaction of the session that runs
+a statement costs a `SAVEPOINT` and its release; SQLite needs no setup for that. A deadlock on MySQL
+removes the savepoint: the called code gets error 1305, and the whole attempt is retried.
+
+The application's `after_commit` listeners run only at the real commit.
 """
 # ruff: noqa: SLF001
 
 from collections.abc import AsyncIterator, Callable, Iterator
-from contextlib import asynccontextmanager, contextmanager, suppress
+from contextlib import ExitStack, asynccontextmanager, contextmanager, suppress
 from functools import partial
 from typing import Any
+from weakref import WeakKeyDictionary
 
 from sqlalchemy import Connection, Engine, event
-from sqlalchemy.orm import Session, SessionTransaction
+from sqlalchemy.orm import InstanceState, Session, SessionTransaction, SessionTransactionOrigin
+from sqlalchemy.orm.session import SessionTransactionState
 from sqlalchemy.util import greenlet_spawn
 
 from postroom._internal.logs import get_logger
-from postroom.connections.commit_guard import ENDED
-from postroom.connections.late_puts import ignore_last_commit, watching_savepoints
+from postroom.connections.commit_guard import ENDED, SavepointNeededError
+from postroom.connections.late_puts import SavepointPuts, ignore_last_commit, watching_savepoints
 from postroom.connections.sqlalchemy import begin_on_sqlite, begin_writing_on_sqlite
 from postroom.connections.sqlalchemy_sessions import (
+    connections_of,
+    is_own_listener,
     outer_transactions,
     savepoint_connections,
-    sync_target,
 )
 from postroom.errors import NoTransaction
 
+type Values = dict[InstanceState[Any], dict[str, Any]]
+"""The attributes that objects had before a commit expired them."""
+
 _log = get_logger("postroom.outbox")
+_TWO_PHASE = "a session with twophase=True cannot commit in a handler; call flush() instead"
+_DURING_BLOCK = {
+    "_transaction": None,
+    "_nested_transaction": None,
+    "_trans_context_manager": None,
+    "join_transaction_mode": "create_savepoint",
+    "autobegin": True,
+}
+_values = WeakKeyDictionary[SessionTransaction, Values]()
+"""By the real transaction."""
 
 
-def unsuitable(connection: object) -> str | None:
-    """Name what `begin` has yielded, unless it is a session that can join with savepoints."""
-    session = sync_target(connection)
-    if not isinstance(session, Session):
-        return f"a SQLAlchemy {type(connection).__name__}"
-    return "a session with twophase=True" if session.twophase else None
+class SessionCommits:
+    """The commits and rollbacks of a session, during one handler or one producer's block."""
 
+    def __init__(self, session: Session, *, awaited: bool, ended: str = ENDED) -> None:
+        """`ended` is the error for a transaction that was ended in another way."""
+        outer = session._transaction
+        if outer is None:
+            raise NoTransaction(ended)
+        self._session = session
+        self._outer = outer
+        self._ended = ended
+        self._run: Callable[..., Any] = greenlet_spawn if awaited else _call
+        self._before = {name: getattr(session, name) for name in _DURING_BLOCK}
+        self._undo: ExitStack | None = None
+        self._puts: SavepointPuts | None = None
+        self._is_lost = self._has_refused = self.is_used = False
 
-@asynccontextmanager
-async def savepoint_commits(
-    connection: object, *, awaited: bool, ended: str = ENDED, refuses_discards: bool = False
-) -> AsyncIterator[None]:
-    """Surround a handler or a block; what it leaves uncommitted is kept if it returns.
-
-    `ended` is the error for a transaction that was ended in another way. A put that is discarded
-    without the commit before it is an error with `refuses_discards`, and otherwise a warning.
-    """
-    session: Session = sync_target(connection)
-    run = greenlet_spawn if awaited else _call
-    close_state = session._close_state
-    with _transaction_set_aside(session, ended), watching_savepoints(session) as puts:
+    @asynccontextmanager
+    async def during_handler(self, *, has_savepoint: bool) -> AsyncIterator[None]:
+        """Surround a handler; what it leaves uncommitted is kept if it returns."""
+        session = self._session
+        connections = connections_of(session)
+        for connection in connections:
+            vars(connection)["commit"] = session.commit
+        close_state = session._close_state
+        self._intercept(has_savepoint=has_savepoint)
         try:
             yield
-            session._close_state = close_state  # `close_resets_only=False` makes a close final
-            # This writes the queued puts, and keeps the work from the next handler's rollback.
-            await run(session.commit)
+            if self._is_lost:
+                await self._roll_back_rest()
+            elif self.is_used:
+                await self._commit_rest(close_state)
+        except BaseException as error:
+            await self._roll_back_rest()
+            if not (self._has_refused and isinstance(error, Exception)):
+                raise
+        finally:
+            for connection in connections:
+                vars(connection).pop("commit", None)
+            del vars(session)["begin"]
+            self._restore()
+        if self._is_lost:
+            raise SavepointNeededError
+        if self._puts is not None and self._puts.discarded:
+            _log.warning("a message is not sent: %s", self._puts.describe_discarded())
+
+    @asynccontextmanager
+    async def during_block(self) -> AsyncIterator[None]:
+        """The same for a producer, which raises if a put is discarded without its commit."""
+        close_state = self._session._close_state
+        puts = self._set_aside()
+        try:
+            yield
+            await self._commit_rest(close_state)
         except BaseException:
-            with suppress(Exception):  # the consumer's own rollback follows
-                await run(session.rollback)
+            await self._roll_back_rest()
             raise
-    if puts.discarded and refuses_discards:
-        raise NoTransaction(f"the block is rolled back: {puts.describe_discarded()}")
-    if puts.discarded:
-        _log.warning("a message is not sent: %s", puts.describe_discarded())
+        finally:
+            self._restore()
+        if puts.discarded:
+            raise NoTransaction(f"the block is rolled back: {puts.describe_discarded()}")
 
+    async def keep_work_so_far(self) -> None:
+        """Release the savepoint of a middleware's statements, so that no rollback undoes them."""
+        session = self._session
+        is_implicit = session._trans_context_manager is None and not session.in_nested_transaction()
+        if self.is_used and session.in_transaction() and is_implicit:
+            await self._run(session.commit)
+            ignore_last_commit(session)
 
-def keep_work_so_far(connection: object) -> None:
-    """Release the savepoint of a middleware's statements, so that no rollback undoes them.
+    def _intercept(self, *, has_savepoint: bool) -> None:
+        session, outer = self._session, self._outer
+        vars(session)["begin"] = self._begin
+        if session.twophase:
+            vars(outer)["commit"] = _refuse_two_phase
+        elif has_savepoint or outer.nested:
+            self._set_aside()
+        else:
+            vars(outer).update(commit=self._first_commit, close=self._lose)
 
-    It may have set a tenant, and a rollback would restore that of the batch's previous message.
-    """
-    session: Session = sync_target(connection)
-    is_implicit = session._trans_context_manager is None and not session.in_nested_transaction()
-    if session.in_transaction() and is_implicit:
-        session.commit()
-        ignore_last_commit(session)
+    async def _commit_rest(self, close_state: Any) -> None:
+        """Write the queued puts, and keep the work from the next handler's rollback."""
+        self._session._close_state = close_state  # `close_resets_only=False` makes a close final
+        await self._run(self._session.commit)
 
+    async def _roll_back_rest(self) -> None:
+        if self.is_used:
+            with suppress(Exception):  # the real rollback follows
+                await self._run(self._session.rollback)
 
-async def keep_work_so_far_async(connection: object) -> None:
-    """The same for an async session."""
-    await greenlet_spawn(keep_work_so_far, connection)
+    def _begin(self, nested: bool = False) -> SessionTransaction:  # noqa: FBT002
+        """Keep the earlier work, because without a savepoint nothing shows whether there is any."""
+        current = self._session._transaction
+        is_implicit = current is not None and current.origin is SessionTransactionOrigin.AUTOBEGIN
+        if not nested and (is_implicit or current is self._outer):
+            self._session.commit()
+            ignore_last_commit(self._session)
+        return type(self._session).begin(self._session, nested)
+
+    def _first_commit(self, _to_root: bool = False) -> None:  # noqa: FBT002
+        """Do what a commit does, except for the COMMIT itself."""
+        session, outer = self._session, self._outer
+        outer._prepare_impl()
+        outer._state = SessionTransactionState.ACTIVE
+        self._set_aside()
+        session._transaction = outer
+        _notify_postroom(session)
+        keep_values(session, _values.setdefault(outer, {}))
+        outer._remove_snapshot()
+        session._transaction = None
+
+    def _lose(self, invalidate: bool = False) -> None:  # noqa: FBT002
+        """Follow a real rollback; the handler may still raise its own error."""
+        self._is_lost = True
+        try:
+            SessionTransaction.close(self._outer, invalidate)
+        finally:
+            self._set_aside()
+            self._before["_transaction"] = None
+
+    def _set_aside(self) -> SavepointPuts:
+        session, undo = self._session, ExitStack()
+        self._undo, self.is_used = undo, True
+        self._release_outer()
+        # A session outbox drops its queue at the end of any transaction; the outer one needs it.
+        queues = {
+            key: value
+            for key, value in session.info.items()
+            if type(value).__module__.startswith("postroom.sessions.")
+        }
+        undo.callback(session.info.update, queues)
+        listener = (session, "after_transaction_create", self._join_lazily)
+        event.listen(*listener)
+        undo.callback(event.remove, *listener)
+        if session not in outer_transactions:
+            outer_transactions[session] = _root_of(self._outer)
+            undo.callback(outer_transactions.pop, session)
+        vars(session).update(_DURING_BLOCK)
+        undo.callback(vars(session).update, self._before)
+        self._puts = undo.enter_context(watching_savepoints(session))
+        return self._puts
+
+    def _release_outer(self) -> None:
+        vars(self._outer).pop("commit", None)
+        vars(self._outer).pop("close", None)
+
+    def _restore(self) -> None:
+        if self._undo is None:
+            self._release_outer()
+        else:
+            self._undo.close()
+
+    def _join_lazily(self, _session: Session, inner: SessionTransaction) -> None:
+        """Replace each engine after `get_bind` has chosen it: Flask-SQLAlchemy's ignores `bind`."""
+        if inner.parent is None:
+            values = _values.setdefault(_root_of(self._outer), {})
+            vars(inner)["_connection_for_bind"] = partial(self._join, inner)
+            vars(inner)["commit"] = partial(commit_without_listeners, inner, values)
+
+    def _join(
+        self, inner: SessionTransaction, bind: Engine | Connection, options: Any
+    ) -> Connection:
+        if self._is_lost:
+            self._has_refused = True
+            raise SavepointNeededError
+        return _join(self._outer, self._ended, inner, bind, options)
 
 
 async def _call(function: Callable[[], None]) -> None:
     function()
 
 
+def _refuse_two_phase(_to_root: bool = False) -> None:  # noqa: FBT002
+    raise NoTransaction(_TWO_PHASE)
+
+
+def commit_without_listeners(
+    transaction: SessionTransaction,
+    values: Values | None = None,
+    _to_root: bool = False,  # noqa: FBT002
+) -> None:
+    """Commit without the application's `after_commit` listeners, and keep `values` for them."""
+    session = transaction.session
+    if transaction._state is not SessionTransactionState.PREPARED:
+        transaction._prepare_impl()  # its listeners may add others
+    if values is not None:
+        keep_values(session, values)
+    with _only_own_listeners(session):
+        SessionTransaction.commit(transaction)
+
+
 @contextmanager
-def _transaction_set_aside(session: Session, ended: str) -> Iterator[None]:
-    outer = session._transaction
-    if outer is None:
-        raise NoTransaction(ended)
-    during_handler = {
-        "_transaction": None,
-        "_nested_transaction": None,
-        "_trans_context_manager": None,
-        "join_transaction_mode": "create_savepoint",
-        "autobegin": True,
-    }
-    before = {name: getattr(session, name) for name in during_handler}
-    # A session outbox drops its queue at the end of any transaction, and the outer one needs it.
-    queues = {
-        key: value
-        for key, value in session.info.items()
-        if type(value).__module__.startswith("postroom.sessions.")
-    }
-    listener = (session, "after_transaction_create", partial(_join_lazily, outer, ended))
-    event.listen(*listener)
-    is_outermost = session not in outer_transactions
-    if is_outermost:
-        outer_transactions[session] = _root_of(outer)
-    vars(session).update(during_handler)
+def _only_own_listeners(session: Session) -> Iterator[None]:
+    dispatch: Any = session.dispatch
+    listeners = dispatch.after_commit
+
+    def after_commit(_: Session) -> None:
+        dispatch.after_commit = listeners
+        _notify_postroom(session)
+
+    dispatch.after_commit = after_commit
     try:
         yield
     finally:
-        vars(session).update(before)
-        session.info.update(queues)
-        if is_outermost:
-            del outer_transactions[session]
-        event.remove(*listener)
+        if dispatch.after_commit is after_commit:
+            dispatch.after_commit = listeners
+
+
+def _notify_postroom(session: Session) -> None:
+    for listener in filter(is_own_listener, list(session.dispatch.after_commit)):
+        listener(session)
+
+
+def keep_values(session: Session, values: Values) -> None:
+    """Save what the commit will expire: an `after_commit` listener can read, but not load."""
+    if session.expire_on_commit and not all(map(is_own_listener, session.dispatch.after_commit)):
+        for state in session.identity_map.all_states():
+            values.setdefault(state, {}).update(state.dict)
+
+
+def restore_values(values: Values) -> None:
+    """Fill in the attributes that are still expired."""
+    for state, attributes in values.items():
+        for name in attributes.keys() - state.dict.keys():
+            state.dict[name] = attributes[name]
+
+
+@event.listens_for(Session, "after_commit", insert=True)
+def _on_commit(session: Session) -> None:
+    if _values and session not in outer_transactions and session._transaction is not None:
+        restore_values(_values.pop(session._transaction, {}))
 
 
 def _root_of(transaction: SessionTransaction) -> SessionTransaction:
     return transaction if transaction.parent is None else _root_of(transaction.parent)
-
-
-def _join_lazily(
-    outer: SessionTransaction, ended: str, _session: Session, inner: SessionTransaction
-) -> None:
-    """Replace each engine after `get_bind` has chosen it: Flask-SQLAlchemy's ignores `bind`."""
-    if inner.parent is None:
-        vars(inner)["_connection_for_bind"] = partial(_join, outer, ended, inner)
 
 
 def _join(

@@ -89,7 +89,7 @@ queued_writes: WeakKeyDictionary[Connection, Callable[[], None]] = WeakKeyDictio
 _outer_checks: WeakKeyDictionary[Connection, list[Callable[[], bool]]] = WeakKeyDictionary()
 _guarded: WeakSet[Session] = WeakSet()
 outer_transactions: WeakKeyDictionary[Session, SessionTransaction] = WeakKeyDictionary()
-"""By the session of a running handler with `savepoint_commits`: the consumer's transaction."""
+"""By a session whose commits end only savepoints: the real transaction."""
 savepoint_connections: WeakSet[Connection] = WeakSet()
 """The connections on which such a session has opened a savepoint, in a real transaction."""
 
@@ -154,10 +154,12 @@ def _last_commit_listener(session: Session) -> object:
 
 def has_commit_listener(session: Any) -> bool:
     """Return whether the application listens to the session's `before_commit`."""
-    for listener in sync_target(session).dispatch.before_commit:
-        if not str(getattr(listener, "__module__", "")).startswith("postroom."):
-            return True
-    return False
+    return not all(map(is_own_listener, sync_target(session).dispatch.before_commit))
+
+
+def is_own_listener(listener: object) -> bool:
+    """Return whether the listener is one of Postroom's."""
+    return str(getattr(listener, "__module__", "")).startswith("postroom.")
 
 
 def joined_before(session: Session) -> Connection | None:

@@ -9,7 +9,7 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass
 from os import PathLike
-from typing import Any
+from typing import Any, Literal
 
 from postroom.connections.detect import unwrapped
 from postroom.connections.protocols import SqliteConnection
@@ -149,12 +149,23 @@ class WriterQueue:
             release()
 
 
+class _Connection(sqlite3.Connection):
+    """Lets a consumer replace `commit` and `rollback`, also for `with connection:`."""
+
+    def __exit__(self, kind: type[BaseException] | None, *_: object) -> Literal[False]:
+        if kind is None:
+            self.commit()
+        else:
+            self.rollback()
+        return False
+
+
 class SqliteTransactions(Forkable):
     """Opens transactions on one database file, and reuses the connections."""
 
     def __init__(self, path: str | PathLike[str], **arguments: Any) -> None:
         super().__init__(path)
-        self._arguments = arguments
+        self._arguments: dict[str, Any] = {"factory": _Connection, **arguments}
         self._idle: list[_Pooled] = []
         self._file_id: FileId = None
         self._timeout = max(float(arguments.get("timeout", DEFAULT_TIMEOUT)), 0.0)

@@ -16,7 +16,7 @@ from postroom._internal.sensitive_errors import has_hidden_text, hide_text
 from postroom._printable import printable
 from postroom.abilities.reserved_rows import CANCELLED_BY, LEASE_LOST
 from postroom.codecs.revisions import UnknownRevision
-from postroom.connections.commit_guard import SAVEPOINT_HINT, EndedByHandler, needs_savepoint_hint
+from postroom.connections.commit_guard import EndedByHandler
 from postroom.connections.outages import caused_by_setup, outage
 from postroom.connections.protocols import BEGIN_HINT
 from postroom.connections.redaction import error_text
@@ -240,8 +240,7 @@ def _with_traceback(error: BaseException) -> str:
         trace = "".join(traceback.format_tb(from_handler(first), _FRAMES))
     except Exception:
         trace = "(its traceback cannot be formatted)"
-    hint = f"Hint: {SAVEPOINT_HINT}\n" if needs_savepoint_hint(first) else ""
-    return printable(f"{reason_of(error)}\n{hint}{without_credentials(trace)}".rstrip())
+    return printable(f"{reason_of(error)}\n{without_credentials(trace)}".rstrip())
 
 
 def from_handler(error: BaseException) -> TracebackType | None:

@@ -9,6 +9,7 @@ from contextlib import AsyncExitStack, ExitStack, asynccontextmanager, contextma
 from functools import partial
 from typing import Any
 
+from postroom.connections.at_once import at_once
 from postroom.consumer.contexts import batch_context
 from postroom.consumer.handler_functions import (
     BatchHandler,
@@ -36,11 +37,8 @@ def as_middleware(function: Callable[..., Any]) -> Middleware:
 class MiddlewareStack:
     """The middleware of one running consumer, outermost first."""
 
-    def __init__(
-        self, consumer: str, handlers: Handlers, *, savepoint_commits: bool = False
-    ) -> None:
+    def __init__(self, consumer: str, handlers: Handlers) -> None:
         """Raise SettingsError for async middleware around sync handlers."""
-        self._savepoint_commits = savepoint_commits
         self._functions = (*handlers.app_middleware, *handlers.middleware)
         self._is_async = any(map(is_async, handlers.transactional()))
         for function in () if all(map(is_async, handlers)) else self._functions:
@@ -62,10 +60,7 @@ class MiddlewareStack:
             for block in self._blocks(handler, context):
                 stack.enter_context(block)
                 stack.push(record)
-            if self._savepoint_commits and (connection := _connection_of(context)) is not None:
-                from postroom.connections import sqlalchemy_savepoints  # noqa: PLC0415
-
-                sqlalchemy_savepoints.keep_work_so_far(connection)
+            at_once(_keep_work_so_far(context))
             require_run(handler(event, context))
 
     async def _call_async(self, handler: Handler, event: object, context: object) -> None:
@@ -77,10 +72,7 @@ class MiddlewareStack:
                     else:
                         stack.enter_context(block)
                     stack.push(record)
-                if self._savepoint_commits and (connection := _connection_of(context)) is not None:
-                    from postroom.connections import sqlalchemy_savepoints  # noqa: PLC0415
-
-                    await sqlalchemy_savepoints.keep_work_so_far_async(connection)
+                await _keep_work_so_far(context)
                 require_run(await handler(event, context))
 
     def _blocks(self, handler: Handler, context: object) -> Iterator[Any]:
@@ -96,9 +88,10 @@ class MiddlewareStack:
             yield block
 
 
-def _connection_of(context: object) -> object:
-    """Return None for a handler without a transaction."""
-    return getattr(context[0] if isinstance(context, list) else context, "connection", None)
+async def _keep_work_so_far(context: Any) -> None:
+    scope = (context[0] if isinstance(context, list) else context)._scope  # noqa: SLF001
+    if scope.commits is not None:
+        await scope.commits.keep_work_so_far()
 
 
 @contextmanager

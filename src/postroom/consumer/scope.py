@@ -6,7 +6,7 @@ then logs a warning, or raises that error if another message is using the connec
 
 from collections.abc import Awaitable, Callable
 from contextlib import AbstractContextManager, nullcontext
-from typing import Any, Protocol
+from typing import TYPE_CHECKING, Any, Protocol
 
 from postroom._derived_ids import DerivedIds, connections_in_use
 from postroom._internal.logs import get_logger
@@ -17,6 +17,9 @@ from postroom.connections.transaction import JoinedTransaction
 from postroom.errors import NoTransaction
 from postroom.message import Message
 from postroom.outbox import Outbox, SyncOutbox
+
+if TYPE_CHECKING:
+    from postroom.connections.handler_commits import HandlerCommits
 
 _log = get_logger(__name__)
 _ENDED = (
@@ -50,6 +53,7 @@ class ContextScope:
         "_new_ids",
         "await_check",
         "block",
+        "commits",
         "ended",
         "has_raised",
         "has_returned",
@@ -65,6 +69,8 @@ class ContextScope:
         self._ids: dict[str, DerivedIds | None] = {}
         self.await_check = AwaitCheck()
         self.block: HandlerBlock | None = None
+        self.commits: HandlerCommits | None = None
+        """Those of the running handler."""
         self.progress = ""
         self.ended = False
         """Whether the handlers have returned."""

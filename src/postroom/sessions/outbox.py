@@ -197,7 +197,7 @@ class SessionOutbox:
 
     def _open(self, session: Session) -> tuple[PendingMessages, SessionTransaction]:
         if not session.in_transaction() and session in outer_transactions:
-            session.begin()  # with `savepoint_commits`, the consumer's transaction is still open
+            session.begin()  # its last commit has ended only a savepoint
         owner = current(session)
         if owner is None:
             raise NoTransaction(NO_SESSION_TRANSACTION)

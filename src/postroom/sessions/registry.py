@@ -33,7 +33,7 @@ _current = ContextVar["OwnSessions | None"]("postroom_own_sessions", default=Non
 _wrapping = threading.Lock()
 _REMOVED = (
     "the handler called remove() on the scoped session, which rolled back the consumer's "
-    "transaction; leave that to the consumer, or set savepoint_commits=True on it"
+    "transaction; leave that to the consumer"
 )
 
 

@@ -14,7 +14,7 @@ from sqlalchemy.util import greenlet_spawn
 from postroom.connections.at_once import AtOnce
 from postroom.connections.await_check import current_check
 from postroom.connections.second_transactions import is_second_transaction
-from postroom.connections.sqlalchemy_savepoints import savepoint_commits
+from postroom.connections.sqlalchemy_savepoints import SessionCommits, commit_without_listeners
 from postroom.connections.sqlalchemy_sessions import outer_transactions
 from postroom.errors import NoTransaction
 from postroom.sessions.app_outbox import USED
@@ -75,7 +75,7 @@ def _block(given: AnySession) -> Iterator[Any]:
             _transaction(session) as savepoint,
             _queues_set_aside(session, savepoint),
             _following_commits(session, savepoint),
-            AtOnce(savepoint_commits(session, awaited=False, ended=_ENDED, refuses_discards=True)),
+            AtOnce(SessionCommits(session, awaited=False, ended=_ENDED).during_block()),
         ):
             try:
                 yield given
@@ -108,14 +108,15 @@ def _transaction(session: Session) -> Iterator[SessionTransaction]:
             outbox._insert(session, outbox._pending(session))
         savepoint = session.begin_nested()
         yield savepoint
-        savepoint.commit()
+        commit_without_listeners(savepoint)
         if is_ours:
             session.commit()
     except BaseException:
         with suppress(Exception):  # the savepoint may be gone, and the first error says why
             if savepoint is not None:
                 savepoint.rollback()
-        if is_ours:
+        # A handler keeps its earlier work, whether or not that is in a savepoint.
+        if is_ours and not (session in outer_transactions and current_check()):
             with suppress(Exception):
                 session.rollback()
         raise

@@ -2,6 +2,7 @@
 
 from dataclasses import replace
 from datetime import UTC, datetime, timedelta
+from pathlib import Path
 
 import pymysql
 import pytest
@@ -15,7 +16,7 @@ from postroom.store import Kept, Query
 from postroom.stores.mysql import MysqlStore
 from postroom.testing.conformance.stage import ALL, dead, message
 from tests.stores.mysql.fixtures import SERVERS, Executor, stage_on, transaction
-from tests.support.mysql import database, query
+from tests.support.mysql import connect_arguments, database, query
 
 TEXT = "\N{GRINNING FACE} \\ ' \" %s :id \N{LATIN SMALL LETTER O WITH DIAERESIS} "
 SESSIONS = {
@@ -180,3 +181,19 @@ def test_different_errors_of_a_handler_have_different_causes(url):
     assert "errno 1062: Duplicate entry" in cause(f"{lane} ('ann', 1), ('ann', 1)")
     assert "errno 1048: Column" in cause(f"{lane} (null, 1)")
     assert "errno 1054: Unknown column 'nope'" in cause("select nope from postroom_lane")
+
+
+async def test_the_documented_put_truncates_nothing_without_strict_mode(url):
+    page = (Path(__file__).parents[3] / "docs" / "drivers" / "mysql.md").read_text()
+    put = (
+        page.partition("## Put a message from any language")[2].split("```")[1].removeprefix("sql")
+    )
+    options = {**connect_arguments(url), "sql_mode": "", "autocommit": True}
+
+    async with stage_on(url):
+        with pymysql.connect(**options) as connection, connection.cursor() as cursor:
+            with pytest.raises(pymysql.DataError, match="too long for column 'key'"):
+                cursor.execute(put.replace("order-1", "k" * 1025))
+            cursor.execute(put)
+
+        assert query(url, "select `key` from postroom_outbox") == [(b"order-1",)]

@@ -12,7 +12,7 @@ from collections.abc import Awaitable, Callable
 from functools import partial
 
 from postroom import events
-from postroom.connections.commit_guard import CommitGuard, EndedByHandler
+from postroom.connections.commit_guard import CommitGuard, EndedByHandler, SavepointNeededError
 from postroom.connections.conflicts import conflict_delay, persistently_async
 from postroom.consumer.attempts.admission import NOT_ADMITTED, NotAdmittedError
 from postroom.consumer.attempts.batches import Batches
@@ -171,7 +171,7 @@ class Attempts:
         """
         message = attempt.message
         clock = self._options.clock
-        tries = 0
+        tries, has_repeated = 0, False
         while True:
             tries += 1
             if attempt.admission.token is not None:
@@ -188,6 +188,9 @@ class Attempts:
                 )
             except BaseException as error:
                 await self._deduplicator.note_rollback(progress, error)
+                if isinstance(error, SavepointNeededError) and not has_repeated:
+                    has_repeated = True
+                    continue
                 attempt.may_have_committed = progress.handled or isinstance(error, NoTransaction)
                 failure = progress.attribute(error)
                 delay = conflict_delay(failure, tries, clock.elapsed() - attempt.began)

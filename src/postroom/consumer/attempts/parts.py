@@ -42,9 +42,7 @@ class AttemptParts:
         self.versions = VersionTracker(options.store, options.name, options.versions)
         self.is_stepping = stepping
         self.database = ConsumerDatabase(options, self.observers, stepping=stepping)
-        self.middleware = MiddlewareStack(
-            options.name, options.handlers, savepoint_commits=options.savepoint_commits
-        )
+        self.middleware = MiddlewareStack(options.name, options.handlers)
         stats = AttemptStats(options, self.observers, self.name, self.skips)
         self.running = RunningAttempts(options, stats)
         self.stopped = StoppedMessages(options, self.running.tick, stepping=stepping)

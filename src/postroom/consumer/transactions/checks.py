@@ -80,7 +80,7 @@ async def stale_reads(options: ConsumerOptions, executor: Executor) -> Problem |
     if options.savepoint_commits:
         risk = (
             "a query after commit() or rollback() misses what others have committed since the "
-            "handler's first read, because savepoint_commits keeps one snapshot"
+            "handler's first read, because they end only a savepoint"
         )
     return Problem(
         problem=f"at REPEATABLE READ, {risk}",
@@ -89,7 +89,9 @@ async def stale_reads(options: ConsumerOptions, executor: Executor) -> Problem |
     )
 
 
-MISMATCH = "it commits to a different database than its store, so failed messages are never retried"
+MISMATCH = (
+    "it commits to a different database than its store, so what it puts or stores is never read"
+)
 MISMATCH_FIX = "point the consumer's `begin` and `store` at the same database"
 
 

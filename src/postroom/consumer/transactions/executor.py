@@ -32,7 +32,8 @@ from postroom.codecs.unique import options_of
 from postroom.connections.at_once import Awaited
 from postroom.connections.await_check import HookAwaitCheck, is_sqlalchemy, running_task_or_thread
 from postroom.connections.commit_guard import CommitGuard
-from postroom.connections.detect import raises_commit_errors, unwrapped
+from postroom.connections.detect import raises_commit_errors
+from postroom.connections.handler_commits import commits_of
 from postroom.connections.idle import handler_pools
 from postroom.connections.interrupts import (
     closed_sessions,
@@ -92,6 +93,8 @@ class Executor:
         self.must_confirm = options.confirm_commits is True
         """Whether `begin` may hide a failed commit; known after the first transaction."""
         self.store_driver = driver_of(options.store)
+        self.committing_handlers: set[str] = set()
+        """The names of the handlers that have committed or rolled back; they get a savepoint."""
         self.outbox = Outbox(options.store, routes=options.routes, limits=options.limits)
         self.sync_outbox = SyncOutbox(options.store, routes=options.routes, limits=options.limits)
         self._is_guess = not kinds and options.handlers.has_calls
@@ -255,7 +258,16 @@ def statement_work(statement: Statement) -> Work[int]:
 class Transaction:
     """An open transaction from the user's `begin`, in which handlers can be called."""
 
-    __slots__ = ("_executor", "_job", "_outbox", "connection", "has_handler", "joined", "scope")
+    __slots__ = (
+        "_executor",
+        "_handler_name",
+        "_job",
+        "_outbox",
+        "connection",
+        "has_handler",
+        "joined",
+        "scope",
+    )
 
     def __init__(self, executor: Executor, job: Job, connection: Any, scope: ContextScope) -> None:
         self._executor = executor
@@ -263,8 +275,7 @@ class Transaction:
         self.connection = connection
         self.scope = scope
         self.has_handler = False
-        if executor.options.savepoint_commits:
-            _require_session(executor.options.name, unwrapped(connection))
+        self._handler_name = ""
         self._outbox: ScopedOutbox | ScopedSyncOutbox
         if isinstance(job, TaskJob):
             self.joined = join_async(connection)
@@ -293,6 +304,7 @@ class Transaction:
     def interruptible(self, registration: Registration | None = None) -> Interruptible:
         """Return a block that raises on cancellation, or after this handler's timeout."""
         timeout = None
+        self._handler_name = registration.name if registration else ""
         if registration and (limit := registration.timeout or self._executor.options.timeout):
             timeout = Timeout(registration.name, limit.total_seconds())
         job = self._job
@@ -316,25 +328,24 @@ class Transaction:
     ) -> None:
         """Call the handler; raise if it leaves a put unawaited."""
         self.scope.has_returned = False
+        executor, name = self._executor, self._handler_name
+        has_savepoint = executor.options.savepoint_commits or name in executor.committing_handlers
+        commits = self.scope.commits = commits_of(self.joined, is_in_batch=guard is None)
         try:
             with guard or _NOTHING:
-                if self._executor.options.savepoint_commits:
-                    await self._call_in_savepoints(handler, event, context)
-                else:
+                async with commits.during_handler(has_savepoint=has_savepoint):
                     await self._call(handler, event, context)
+                    if commits.is_used:
+                        await self.finish_puts()
                 self.scope.has_returned = True
         except Exception as error:
             if guard is not None:
                 await guard.note_failure(error)
             raise
-
-    async def _call_in_savepoints(self, handler: Handler, event: object, context: object) -> None:
-        from postroom.connections.sqlalchemy_savepoints import savepoint_commits  # noqa: PLC0415
-
-        awaited = isinstance(self._job, TaskJob)
-        async with savepoint_commits(self.joined.connection, awaited=awaited):
-            await self._call(handler, event, context)
-            await self.finish_puts()
+        finally:
+            self.scope.commits = None
+            if commits.is_used:
+                executor.committing_handlers.add(name)
 
     async def _call(self, handler: Handler, event: object, context: object) -> None:
         # The handlers of a batch each get a copy of the context variables. A single handler shares
@@ -505,18 +516,3 @@ def _check_after_listeners(connection: Any, cleanup: ExitStack) -> None:
 
         for remove_check in sqlalchemy.check_after_listeners(connection):
             cleanup.callback(remove_check)
-
-
-def _require_session(consumer: str, connection: object) -> None:
-    """Raise SettingsError unless `savepoint_commits` works with what `begin` has yielded."""
-    kind: str | None = f"a {type(connection).__module__}.{type(connection).__name__}"
-    if is_sqlalchemy(connection):
-        from postroom.connections.sqlalchemy_savepoints import unsuitable  # noqa: PLC0415
-
-        kind = unsuitable(connection)
-    if kind is not None:
-        raise SettingsError(
-            f"consumer {consumer} cannot use savepoint_commits, because its `begin` yields {kind}; "
-            "pass a `begin` that yields an ordinary SQLAlchemy session, such as "
-            "sessionmaker(engine).begin, or leave the option out"
-        )

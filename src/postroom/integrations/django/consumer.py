@@ -10,7 +10,6 @@ from postroom._internal.logs import warn_once
 from postroom.connections import django_transactions
 from postroom.consumer import Consumer
 from postroom.consumer.options import Begin, ConsumerOptions
-from postroom.errors import SettingsError
 from postroom.integrations.django.outbox import get_postroom, project_middleware
 from postroom.integrations.django.task_modules import is_consumer_in_task_module
 from postroom.store import Writer
@@ -28,11 +27,6 @@ class _DjangoOptions(ConsumerOptions):
     store: Writer = field(init=False)
 
     def __post_init__(self) -> None:
-        if self.savepoint_commits:
-            raise SettingsError(
-                f"consumer {self.name}: savepoint_commits is for SQLAlchemy sessions; leave it "
-                "out, because in a handler Django's atomic() is already a savepoint"
-            )
         object.__setattr__(self, "begin", _begin_of(self.using))
         super().__post_init__()
 
