@@ -24,7 +24,7 @@ class Changed:
 clock = ManualClock()
 store = MemoryStore(clock=clock)
 broker = ScriptedBroker(clock=clock)
-settings = Settings(routes=[Route(retry=RetryPolicy(max_attempts=2), on_dead="park")])
+settings = Settings(routes=[Route(retry=RetryPolicy(max_attempts=2))])
 app = Postroom(settings, store=store, broker=broker)
 operations = Operations(app)
 relay = Relay(store, broker, routes=app.routes, clock=clock)  # app.relay() uses the real time

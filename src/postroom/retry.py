@@ -73,9 +73,10 @@ class Backoff:
 class RetryPolicy:
     """The number of attempts for a failing message, and the delay between them."""
 
-    max_attempts: int = 10
-    """Attempts until it is dead, the first included; outages do not count."""
-    backoff: Backoff = field(default_factory=Backoff)
+    max_attempts: int = 25
+    """Attempts until it is dead, the first included; outages do not count. With the default
+    backoff, 25 attempts take about twelve hours."""
+    backoff: Backoff = field(default_factory=lambda: Backoff(maximum=timedelta(hours=1)))
     period: timedelta | None = field(default=None, init=False, repr=False, compare=False)
     """The argument of `lasting`, which also limits the delays that a webhook endpoint asks for."""
 
@@ -115,6 +116,12 @@ class RetryPolicy:
         if attempts >= self.max_attempts:
             return Dead(error=error, blocks=blocks)
         return Retry(delay=self.backoff.delay(attempts, chance), error=error)
+
+
+DEFAULT_RETRY = RetryPolicy()
+SHORT_RETRY = RetryPolicy(max_attempts=10, backoff=Backoff())
+"""Replaces the default where long retries do harm: in `broker` mode, because brokers limit
+deliveries and their duration, and for ticks, because the next one waits."""
 
 
 class RetryAfter(PostroomError):

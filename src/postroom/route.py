@@ -7,7 +7,6 @@ from typing import Literal
 
 from postroom._cloudevents import is_source
 from postroom._internal.arguments import check_arguments, check_fields
-from postroom._internal.logs import warn_once
 from postroom._internal.patterns import check_globs, matches_glob
 from postroom.broker import Destination, DestinationWriter
 from postroom.errors import SettingsError
@@ -71,8 +70,8 @@ class Route:
     publish: bool = False
     """Publish to the broker as well as to `consumers`; a route without them always publishes."""
     retry: RetryPolicy = field(default_factory=RetryPolicy)
-    on_dead: Literal["continue", "park"] = "continue"
-    """Whether a key continues past a dead message, or is blocked until an operator acts."""
+    on_dead: Literal["continue", "park"] = "park"
+    """Whether a dead message blocks its key until an operator acts, or the key continues."""
     pipelined_keys: bool = False
     """Send several messages of one key at once: faster, but a partial refusal loses the order."""
     at_most_once: bool = False
@@ -125,7 +124,6 @@ class Route:
                 "spaces, such as https://example.com/shop"
             )
         check_globs(f"route {self.name}", self.types)
-        self._check_parking()
         self._check_destination()
         if not self.external:
             return
@@ -150,21 +148,6 @@ class Route:
             raise ValueError(
                 f"a route with consumers publishes nothing to {names[0]!r}; add publish = true"
             )
-
-    def _check_parking(self) -> None:
-        if self.on_dead != "park" or not self.uses_broker:
-            return
-        if self.at_most_once:
-            cause = "at_most_once drops a refused message and sends the next"
-        elif self.pipelined_keys:
-            cause = "pipelined_keys sends later messages before an earlier one is refused"
-        else:
-            return
-        warn_once(
-            f"route {self.name}",
-            f"on_dead='park' cannot prevent a gap in a key, because {cause}",
-            "remove one of the two options",
-        )
 
 
 class Routes:

@@ -101,6 +101,18 @@ async def test_every_kind_of_put_repeats_its_id(with_session, batch):
     assert set(second) == set(first)
 
 
+@pytest.mark.parametrize("batch", [1, 4])
+async def test_puts_repeat_their_ids_by_default(with_session, batch):
+    consumer = with_session.consumer(mode="direct", batch=batch)
+    messages = [_message(order) for order in orders(4, keys=2)]
+
+    first = await run_and_lose(with_session, consumer, messages)
+    second = await run_and_lose(with_session, consumer, messages)
+
+    assert len(set(first)) == 4
+    assert set(second) == set(first)
+
+
 async def test_another_message_of_a_second_run_gets_another_id(simple):
     consumer, messages = empty_consumer(simple), [_message(OrderPlaced("ann", 1))]
     to_put = [Invoiced("ann", 1)]

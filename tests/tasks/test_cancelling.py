@@ -35,21 +35,22 @@ def defer_three(app, *, key=None):
 
 
 @pytest.mark.soak_except("sqlite")
-async def test_a_cancelled_call_parks_its_key_until_its_replay(jobs):
-    async with jobs.worker(on_dead="park") as app, operating(app) as operations:
+async def test_a_cancelled_call_blocks_no_key_and_runs_after_its_replay(jobs):
+    async with jobs.worker() as app, operating(app) as operations:
         placed = defer(app, app.long, "placed", key="k")
         defer(app, app.quick, "paid", key="k")
         await recorded(app)
         result = await operations.cancel(placed, actor="ann", timeout=PATIENT)
         (dead,) = await rows(app, State.DEAD)
+        await until(lambda: "paid" in jobs.names())
         jobs.release.set()
         preview = await operations.replay_dead(TASKS).preview()
         await operations.replay_dead(TASKS).apply(actor="ann")
         await drained(app)
 
-    assert [notice.code for notice in preview.warnings] == ["was_cancelled"]
-    assert (result.outcome, dead.blocks) == ("cancelled", True)
-    assert [name for name in jobs.names() if name != "follow-up"] == ["placed", "placed", "paid"]
+    assert [notice.code for notice in preview.warnings] == ["was_cancelled", "out_of_order"]
+    assert (result.outcome, dead.blocks) == ("cancelled", False)
+    assert [name for name in jobs.names() if name != "follow-up"] == ["placed", "paid", "placed"]
 
 
 @pytest.mark.soak_except("sqlite")

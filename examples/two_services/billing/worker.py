@@ -17,15 +17,14 @@ class UnknownCountry(Exception):
 
 
 postroom = Postroom.from_engine(engine, broker=os.environ["BROKER_URL"])
-# "park": the customer's later orders wait behind a dead letter, and so stay in order.
-invoices = postroom.consumer("invoices", errors={UnknownCountry: "dead"}, on_dead="park")
+# The customer's later orders wait behind a dead letter, and so stay in order.
+invoices = postroom.consumer("invoices", errors={UnknownCountry: "dead"})
 # "pause": while the service is unreachable, the calls wait and use up no attempts.
 # A read timeout may concern one customer only, so it is retried while the others continue.
 charges = postroom.consumer(
     "charges",
     broker=None,
     errors={httpx.ConnectError: "pause", httpx.ConnectTimeout: "pause"},
-    on_dead="park",
 )
 payments = httpx.Client(base_url=os.environ["PAYMENTS_URL"], timeout=10)
 

@@ -12,8 +12,7 @@ A put writes a new call in these cases:
 - The earlier call is running, waits for a retry, was queued by a worker, or has been due for 10
   seconds.
 - The earlier call is due more than 10 seconds after the new one would be.
-- The earlier call is gone or dead, or is cancelled, even if no worker has reached it yet. With
-  `on_dead="park"`, the new call waits behind a dead one.
+- The earlier call is gone or dead, or is cancelled, even if no worker has reached it yet.
 - On PostgreSQL above READ COMMITTED, the earlier call is newer than the put's snapshot.
 
 On a route that does not deliver through the database to exactly one consumer, the put raises

@@ -24,13 +24,13 @@ def deliveries_pass_stored(consumer: ConsumerOptions) -> bool:
 
 def derives_ids(consumer: ConsumerOptions) -> bool:
     """Return whether `derive_ids` applies, by its value or by default."""
-    return bool(consumer.handlers.tasks) if consumer.derive_ids is None else consumer.derive_ids
+    return consumer.derive_ids is not False
 
 
 def follow_up_ids(
     consumer: ConsumerOptions, cause: Message, *, own_transaction: bool = False
 ) -> DerivedIds | None:
-    """Return the ids for the puts of one attempt; None without `derive_ids`."""
+    """Return the ids for the puts of one attempt; None if they get random ones."""
     if not derives_ids(consumer):
         return None
     by_content = own_transaction or not consumer.handlers.uses_inbox(cause)

@@ -15,6 +15,7 @@ from postroom._internal.redact import without_credentials
 from postroom._internal.sensitive_errors import has_hidden_text, hide_text
 from postroom._printable import printable
 from postroom.abilities.reserved_rows import CANCELLED_BY, LEASE_LOST
+from postroom.abilities.tasks import TICK
 from postroom.codecs.revisions import UnknownRevision
 from postroom.connections.commit_guard import EndedByHandler
 from postroom.connections.outages import caused_by_setup, outage
@@ -38,7 +39,7 @@ from postroom.errors import (
 from postroom.events import DeadLettered, HandlerFailed, Skipped, SkipReason, Stored, Warned
 from postroom.message import Message, is_sensitive
 from postroom.outcome import Dead, Retry
-from postroom.retry import RetryAfter, RetryPolicy
+from postroom.retry import DEFAULT_RETRY, SHORT_RETRY, RetryAfter, RetryPolicy
 
 _UNCOUNTED_RETRY_DELAY = timedelta(seconds=2)
 """The delay before an uncounted retry."""
@@ -90,7 +91,7 @@ class FailurePolicy:
     An undecodable message is dead-lettered unless the error's exact class, such as `Undecodable`,
     is listed.
     """
-    on_dead: Literal["continue", "park"] = "continue"
+    on_dead: Literal["continue", "park"] = "park"
     """Whether a key continues past a dead message, or is parked until an operator acts."""
 
     @property
@@ -115,7 +116,9 @@ class FailurePolicy:
         errors |= own
         # A catch-all rule must not end a call that waits for a newer worker.
         errors.setdefault(UnknownType, self.errors.get(UnknownType, "retry"))
-        return replace(self, retry=(task and task.retry) or self.retry, errors=errors)
+        retry = (task and task.retry) or self.retry
+        is_short = retry is DEFAULT_RETRY and TICK in message.headers
+        return replace(self, retry=SHORT_RETRY if is_short else retry, errors=errors)
 
     def action(self, error: BaseException) -> Action:
         """Return what to do about an error."""
@@ -144,7 +147,8 @@ class FailurePolicy:
     def decide(self, error: BaseException, attempt: int, reason: str) -> Retry | Dead:
         """Return the outcome of a failed attempt; attempts are numbered from 1."""
         if self.action(error) == "dead":
-            return Dead(error=reason, blocks=self.park)
+            blocks = self.park and not isinstance(error, CancelledByRequest)
+            return Dead(error=reason, blocks=blocks)
         if isinstance(error, UnknownRevision):
             return self._for_newer_worker(reason)
         outcome = self.retry.decide(attempt, reason, blocks=self.park)

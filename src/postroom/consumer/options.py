@@ -9,7 +9,6 @@ from typing import Any, Literal, Self, TypedDict, Unpack, overload
 from postroom._internal.arguments import check_fields
 from postroom._internal.clock import Clock, SystemClock, check_span
 from postroom._internal.durations import Duration, convert_durations
-from postroom._internal.logs import warn_once
 from postroom.broker import Source
 from postroom.connections.protocols import BEGIN_HINT
 from postroom.consumer.decorators import (
@@ -29,7 +28,7 @@ from postroom.errors import SettingsError, Undecodable
 from postroom.events import Observer
 from postroom.ids import Ids, Rule, native, own
 from postroom.message import Limits, Message
-from postroom.retry import Backoff, RetryPolicy
+from postroom.retry import DEFAULT_RETRY, SHORT_RETRY, Backoff, RetryPolicy
 from postroom.route import DEFAULT_BROKER, Routes, reaches_twice
 from postroom.store import HandlerChecks, TokenBuckets, Writer
 
@@ -121,12 +120,14 @@ class ConsumerOptions:
     handler's class declares."""
     version_from: Rule | None = None
     """Returns a delivery's version, for `versions`; the defaults are those of `key_from`."""
-    retry: RetryPolicy = field(default_factory=RetryPolicy)
-    """The number of attempts for a failing message, and the backoff between them."""
+    retry: RetryPolicy = DEFAULT_RETRY
+    """The number of attempts for a failing message, and the backoff between them. By default they
+    last about twelve hours; in `broker` mode and for a periodic task's ticks, eight minutes."""
     errors: Mapping[type[BaseException], Action] = field(default_factory=dict)
     """The action to take for each class of exception that a handler raises."""
-    on_dead: Literal["continue", "park"] = "continue"
-    """Whether the later messages of a key continue past a dead one."""
+    on_dead: Literal["continue", "park"] = "park"
+    """Whether a dead message blocks its key until an operator acts, or the key continues. No key is
+    blocked with `ordered=False`, or by a dead letter in the broker."""
     ordered: bool = True
     """With False, the messages of a key may be handled out of order, and several processes read at
     once wherever the broker allows it."""
@@ -182,8 +183,8 @@ class ConsumerOptions:
     do the failure hooks of expired tasks. It does not apply to `step` or the test helpers."""
     derive_ids: bool | None = None
     """Derive the ids of the messages that a handler puts from the handled message, so that their
-    receivers drop them if the handler runs again after a failover or restore. By default, only a
-    consumer of tasks does."""
+    receivers drop them if the handler runs again after a failover or restore. By default, the puts
+    that commit with the inbox row get such ids; with True, all others do too."""
     savepoint_commits: bool = False
     """Let handlers call code that commits: `commit()` and `rollback()` of their SQLAlchemy session
     end only a savepoint, and everything commits once, with the inbox row. The consumer refuses to
@@ -225,31 +226,17 @@ class ConsumerOptions:
             check_span("timeout", self.timeout, least=SHORTEST_TIMEOUT)
         if self.time_limit is not None:
             check_span("time_limit", self.time_limit, least=SHORTEST_TIMEOUT)
-        self._check_parking()
+        self._adapt_defaults()
+
+    def _adapt_defaults(self) -> None:
+        if not self.ordered:
+            object.__setattr__(self, "on_dead", "continue")
+        if self.mode == "broker" and self.retry is DEFAULT_RETRY:
+            object.__setattr__(self, "retry", SHORT_RETRY)
 
     def _routes_with_copies(self) -> Routes | None:
         """Return the routes whose puts may also write to this inbox; test helpers override it."""
         return self.routes
-
-    def _check_parking(self) -> None:
-        about = f"consumer {self.name}"
-        if self.on_dead == "park":
-            if self.mode == "broker":
-                warn_once(
-                    about,
-                    "on_dead='park' does not stop a key at a dead letter in the broker, where "
-                    "mode='broker' keeps them",
-                    "leave out `mode` or `on_dead`",
-                )
-            return
-        for route in self.routes or ():
-            if route.on_dead == "park" and self.name in route.consumers and not route.uses_broker:
-                warn_once(
-                    about,
-                    f"keys continue past its dead letters: on_dead='park' of route {route.name} "
-                    "applies to publishing, and that route publishes nothing",
-                    "move on_dead='park' to the consumer",
-                )
 
     def _check_rate_limit(self) -> None:
         if isinstance(self.rate_limit, str):

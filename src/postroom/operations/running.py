@@ -102,7 +102,7 @@ def cancel_effects(attempt: RunningMessage, workers: Iterable[Worker]) -> str:
     if hook_type_of(attempt.type) in types:
         text += f" Then the on_failure hook of {attempt.handler} runs, as after a final failure."
     if attempt.key is not None:
-        text += ' With on_dead="park", its key waits for a replay or a release.'
+        text += " Later messages of its key continue."
     return text
 
 

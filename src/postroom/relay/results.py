@@ -2,6 +2,7 @@
 
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
+from datetime import timedelta
 
 from postroom import events
 from postroom._internal.redact import without_credentials
@@ -19,6 +20,8 @@ from postroom.outcome import Dead, Retry, Sent, Settled, sent
 from postroom.relay.outages import Outage
 from postroom.relay.publisher import EntryResult
 from postroom.route import Route
+
+_MAX_POSTPONEMENT = timedelta(minutes=5)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -195,8 +198,7 @@ class ResultClassifier:
                 case Retry() | Dead():
                     settled.append(Settled(entry=entry, outcome=error))
                 case RefusedForNow():
-                    decide = self.refused if error.count_attempt else self._postponed
-                    settled.append(decide(entry, error.reason))
+                    settled.append(self._refused_for_now(entry, error))
                 case RefusedForGood():
                     dead = Dead(
                         error=without_credentials(error.reason),
@@ -253,12 +255,18 @@ class ResultClassifier:
         delay = self._outage.fail(immediately=immediately)
         self._observers.emit(events.Paused(route=self._route.name, error=error.reason, delay=delay))
 
+    def _refused_for_now(self, entry: Entry, error: RefusedForNow) -> Settled:
+        if error.no_subscribers:
+            fix = f"If {entry.message.type} needs no subscriber, set allow_no_subscribers"
+            return self._postponed(entry, f"{error.reason}. {fix} on its route")
+        return (self.refused if error.count_attempt else self._postponed)(entry, error.reason)
+
     def _postponed(self, entry: Entry, error: str) -> Settled:
         """Retry without an attempt. The delay grows with age, or a backlog would fill rounds."""
         backoff = self._route.retry.backoff
         now = self._clock.now()
         age = now - (entry.created_at or now)
-        delay = min(max(age, backoff.initial), backoff.maximum)
+        delay = min(max(age, backoff.initial), backoff.maximum, _MAX_POSTPONEMENT)
         retry = Retry(delay=delay, error=without_credentials(error), attempted=False)
         return Settled(entry=entry, outcome=retry)
 

@@ -20,9 +20,6 @@ class ImmediateConsumer(Consumer):
     def _check_routes(self) -> None:
         pass
 
-    def _check_parking(self) -> None:
-        pass  # the test helpers chose its mode
-
     def _routes_with_copies(self) -> None:
         return None
 

@@ -113,7 +113,6 @@ class WebhookSender:
             "concurrency": 200,
             "timeout": "20s",
             "retry": RetryPolicy.lasting("3d"),
-            "on_dead": "park",
         }
         options["errors"] = {
             EndpointGone: "dead",

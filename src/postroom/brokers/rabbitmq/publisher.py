@@ -150,8 +150,7 @@ def _unroutable(content: RawMessage, destination: Destination | None) -> Refused
         reason = f"the queue {key!r} does not exist {reply}"
         if destination.queue is not None:
             return RefusedForNow(f"{reason}; {FIX_ROUTE}", count_attempt=False)
-    fix = "If no subscriber is needed, set allow_no_subscribers on the route"
-    return RefusedForNow(f"{reason}. {fix}", no_subscribers=True)
+    return RefusedForNow(reason, no_subscribers=True)
 
 
 class Publisher:

@@ -6,7 +6,9 @@ from dataclasses import replace
 from postroom import events
 from postroom._derived_ids import REPROCESS
 from postroom._internal.cache import BoundedCache
+from postroom.abilities.tasks import TICK
 from postroom.codecs.revisions import UnknownRevision
+from postroom.codecs.unique import DEBOUNCE
 from postroom.consumer.attempts.admission import Admission
 from postroom.consumer.attempts.request import Attempt
 from postroom.consumer.attempts.shared import SharedParts
@@ -183,6 +185,8 @@ class RowOutcomes:
     ) -> Outcome | Unavailable:
         """Return the outcome of a message that gets no further attempt, with its hook."""
         message = entry.message
+        if dead.blocks and self._frees_key(message):
+            dead = replace(dead, blocks=False)
         try:
             # There is no retry to find a committed inbox row, so look before any hook runs.
             if may_have_committed and await self._has_inbox_row(message.id):
@@ -196,6 +200,12 @@ class RowOutcomes:
             return Unavailable(pause_reason(failure))
         self._attempts.failures.forget(message)
         return dead
+
+    def _frees_key(self, message: Message) -> bool:
+        """Return whether a hook or a later call stands in for a dead call."""
+        task = self._handlers.matcher.task_of(message)
+        is_periodic = TICK in message.headers or (task is not None and message.key == task.name)
+        return is_periodic or DEBOUNCE in message.headers or self._has_hook(message)
 
     async def _after_lock_timeout(self, message: Message) -> Retry:
         locked = await self._attempts.failures.after_lock_timeout(message)

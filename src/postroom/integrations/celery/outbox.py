@@ -79,6 +79,7 @@ class CeleryOutbox:
         self._type = local_type(name, "task")
         options["errors"] = {BrokerUnavailable: "pause", **options.get("errors", {})}
         options["broker"] = None
+        options.setdefault("on_dead", "continue")  # its keys only keep calls apart
         self.consumer = app.consumer(name, **options)
         """Publishes the stored tasks."""
         self.consumer.on(self._type, transaction=False)(self._publish_in_thread)

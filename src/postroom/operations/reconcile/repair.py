@@ -36,7 +36,7 @@ _BATCH = 100
 _FOLLOW_UPS = Notice(
     code="follow_ups",
     message="if a consumer's database was restored, its handlers put their messages a second time, "
-    "with new ids unless it sets derive_ids; see docs/guides/restore.md",
+    "with new ids, because it has derive_ids=False; see docs/guides/restore.md",
     level="note",
 )
 
@@ -131,6 +131,8 @@ async def plan_repair(report: Reconciliation, _limit: int) -> RepairPlan:
                 f"{counted(late, 'missing message')}, so {effect}"
             )
             sources.warn("out_of_order", text)
-    if any(consumer.name in missing and not consumer.derive_ids for consumer in sources.consumers):
+    if any(
+        consumer.name in missing and consumer.derive_ids is False for consumer in sources.consumers
+    ):
         sources.warnings.append(_FOLLOW_UPS)
     return RepairPlan(sources, sum(map(len, missing.values())), missing)
