@@ -12,6 +12,7 @@ from pathlib import Path
 from pkgutil import resolve_name
 from typing import Any, cast
 from urllib.parse import parse_qsl, unquote
+from weakref import WeakSet
 
 from postroom._internal.durations import duration
 from postroom._internal.redact import redacted
@@ -344,10 +345,17 @@ def store_of(settings: Settings) -> Store:
         return open_store(settings.store)
 
 
+implicit_brokers = WeakSet[Broker]()
+"""The embedded brokers that were created because no setting names a broker."""
+
+
 def broker_of(settings: Settings, name: str = DEFAULT_BROKER) -> Broker:
     """Return a configured broker; errors include the source of the setting."""
     with _origin(settings, "broker" if name == DEFAULT_BROKER else f"brokers.{name}"):
-        return open_broker(settings.by_broker[name])
+        broker = open_broker(settings.by_broker[name])
+    if name == DEFAULT_BROKER and settings.broker_is_implicit:
+        implicit_brokers.add(broker)
+    return broker
 
 
 @contextmanager

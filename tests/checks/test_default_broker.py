@@ -1,23 +1,26 @@
-"""The warning about a missing broker appears only if a message would go there."""
+"""A database server has no default broker, which matters only if a message would go there."""
 
-import sys
+import re
 
 import psycopg
 import pytest
+from sqlalchemy import NullPool
 
-from postroom import Postroom, Route, Settings, events
+from postroom import Postroom, Route, Settings, State, events
+from postroom.errors import SettingsError
 from postroom.operations import Operations
 from postroom.outboxes import Outboxes
+from postroom.store import Query
 from tests.cli.conftest import empty_shop, postgresql  # noqa: F401
 from tests.support.django_site import Site
 from tests.support.waiting import until
 
 # ruff: noqa: F811
-pytestmark = pytest.mark.soak
 ROUTES = [{"name": name, "types": [name], "consumers": [name]} for name in ("mail", "search")]
 TASKS = {"default": {"BACKEND": "postroom.integrations.django.tasks.PostroomBackend"}}
 
 
+@pytest.mark.soak
 @pytest.mark.parametrize(
     ("settings", "warns"),
     [
@@ -36,7 +39,9 @@ def test_djangos_check(tmp_path, settings, warns):
     assert ("W002" in site.manage("check")) == warns
 
 
-async def test_local_routes_warn_once_a_message_misses_them(postgresql, tmp_path, monkeypatch):
+async def test_local_routes_have_a_problem_once_a_message_misses_them(
+    postgresql, tmp_path, monkeypatch
+):
     monkeypatch.chdir(tmp_path)
     routes = [Route(name="mail", types=("mail",), consumers=("mail",))]
     async with Postroom.from_url(postgresql, routes=routes) as app:
@@ -44,29 +49,89 @@ async def test_local_routes_warn_once_a_message_misses_them(postgresql, tmp_path
         for kind in ("mail", "other"):
             with app.begin() as session:
                 app.put(session, {}, type=kind)
-            for report in (await Operations(app).status(), await Operations(app).checks()):
+            for report in (
+                (await Operations(app).status()).problems,
+                await Operations(app).checks(),
+            ):
                 assert ("no broker is configured" in str(report)) == (kind == "other")
         session.get_bind().dispose()
 
 
-def test_the_log_warns_at_the_first_publish(empty_shop, postgresql):
-    (empty_shop.path / "only_jobs.py").write_text(
-        "from postroom import Postroom\n"
-        f"app = Postroom.from_url({postgresql!r})\n"
-        "app.consumer('jobs', broker=None).on('postroom:jobs:job')(lambda message: None)"
-    )
-    empty_shop.cli("--app=only_jobs:app", "init")
-    app = sys.modules["only_jobs"].app
-    for kind in ("postroom:jobs:job", "other"):
+async def test_a_consumer_is_refused_with_the_line_that_keeps_the_file(
+    postgresql, tmp_path, monkeypatch
+):
+    monkeypatch.chdir(tmp_path)
+    handled = []
+
+    def release(**options):
+        app = Postroom.from_url(postgresql, engine_options={"poolclass": NullPool}, **options)
+
+        @app.consumer("billing").on("ordered", into=dict)
+        def bill(order):
+            handled.append(order)
+
+        return app
+
+    async with release(broker="sqlite:///postroom-broker.db") as before:
+        await before.store.migrate()
+        with before.begin() as session:
+            before.put(session, {"order": 7}, type="ordered")
+        async with before.running_relay():
+            await until(lambda: before.store.find(Query(states=[State.SENT]), limit=1))
+    async with release() as app:
+        with pytest.raises(SettingsError, match="no broker is configured"):
+            app.relay()
+        with pytest.raises(SettingsError, match="no broker is configured") as refusal:
+            await app.run_consumer(app.consumers[0])
+    url = re.search(r'broker = "(.+)"', str(refusal.value))[1]
+    monkeypatch.chdir(tmp_path.parent)
+    async with release(broker=url) as app, app.running_consumer(app.consumers[0]):
+        await until(lambda: handled)
+
+    assert handled == [{"order": 7}]
+
+
+@pytest.mark.parametrize("command", ["relay", "run"])
+def test_a_command_that_only_relays_is_refused(empty_shop, postgresql, command):
+    assert empty_shop.cli("init", POSTROOM_STORE=postgresql).code == 0
+
+    result = empty_shop.cli(command, "--until-empty", POSTROOM_STORE=postgresql)
+
+    assert result.code != 0
+    assert "no broker is configured" in result.err
+    assert not list(empty_shop.path.glob("*.db"))
+
+
+@pytest.mark.parametrize("has_file", [False, True])
+async def test_tasks_run_while_a_stray_message_waits(postgresql, tmp_path, monkeypatch, has_file):
+    monkeypatch.chdir(tmp_path)
+    if has_file:
+        (tmp_path / "postroom-broker.db").touch()
+    observed, calls = [], []
+    options = {"poolclass": NullPool}
+    app = Postroom.from_url(postgresql, engine_options=options, observers=[observed.append])
+
+    @app.task(name="mail")
+    def mail():
+        calls.append(1)
+
+    async with app:
+        await app.store.migrate()
         with app.begin() as session:
-            app.put(session, {}, type=kind)
-        result = empty_shop.cli("--app=only_jobs:app", "run", "--until-empty")
-        assert (result.code, "no broker is configured" in result.err) == (0, kind == "other")
-    session.get_bind().dispose()
-    del sys.modules["only_jobs"]
+            app.put(session, {}, type="stray")
+        async with app.running_relay(), app.running_consumer(app.consumers[0]):
+            await until(lambda: "no broker is configured" in str(observed))
+            with app.begin() as session:
+                mail.defer(session)
+            await until(lambda: calls)
+        [stray] = await app.store.find(Query(route="default"), limit=2)
+
+    assert (stray.state, stray.attempts) == (State.READY, 0)
+    assert (tmp_path / "postroom-broker.db").exists() == has_file
 
 
-async def test_many_outboxes_warn_at_the_first_publish(postgresql, tmp_path, monkeypatch):
+@pytest.mark.soak
+async def test_many_outboxes_pause_at_the_first_publish(postgresql, tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
     routes = (Route(name="mail", types=("mail",), consumers=("mail",)),)
     settings, observed = Settings(outboxes={"acme": postgresql}, routes=routes), []
@@ -82,6 +147,7 @@ async def test_many_outboxes_warn_at_the_first_publish(postgresql, tmp_path, mon
 
             with psycopg.connect(postgresql) as connection, connection.transaction():
                 app.put(connection, {}, type="other")
-            await until(lambda: has_seen(events.Sent))
+            await until(lambda: has_seen(events.Paused))
 
-    assert str(observed).count("no broker is configured") == 1
+    assert "no broker is configured" in str(observed)
+    assert not has_seen(events.Sent)

@@ -189,7 +189,7 @@ def test_a_dead_letter_from_kafka_shows_partition_and_offset(shop, server):
 
 @pytest.mark.soak
 @pytest.mark.parametrize("named", [False, True])
-def test_a_database_server_without_a_broker_is_reported(empty_shop, postgresql, named, caplog):
+def test_a_database_server_without_a_broker_is_reported(empty_shop, postgresql, named):
     environ = {"POSTROOM_STORE": postgresql}
     if named:
         environ["POSTROOM_BROKER"] = "sqlite:///postroom-broker.db"
@@ -197,14 +197,17 @@ def test_a_database_server_without_a_broker_is_reported(empty_shop, postgresql, 
     async def relay():
         async with Postroom(Settings.load(environ=environ)) as app:
             await app.store.migrate()
-            async with app.running_relay():
-                pass
+            with psycopg.connect(postgresql) as connection, connection.transaction():
+                app.put(connection, {}, type="ordered")
+            if named:
+                async with app.running_relay():
+                    pass
 
     asyncio.run(relay())
     status = empty_shop.cli("status", "--check", **environ)
 
-    assert status.code == 0
-    for text in (caplog.text, status.out, empty_shop.cli("doctor", **environ).out):
+    assert named or status.code == 1
+    for text in (status.out, empty_shop.cli("doctor", **environ).out):
         assert ("no broker is configured" in text) != named
 
 

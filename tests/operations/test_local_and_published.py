@@ -8,7 +8,7 @@ import psycopg
 import pytest
 
 from postroom import Backoff, Consumer, Message, Postroom, RetryPolicy, Route, Settings, events, ids
-from postroom.checks.broker import implicit_broker
+from postroom.checks.broker import uses_default_broker
 from postroom.checks.consumer import mismatch_after_commit
 from postroom.cli.commands.workers import _check_routes
 from postroom.connections import sqlite3_transactions
@@ -288,11 +288,8 @@ def test_the_option_in_the_file_makes_the_broker_necessary(publish, tmp_path):
         'store = "postgresql://localhost/shop"\n'
         f'[[routes]]\nconsumers = ["mail"]\npublish = {str(publish).lower()}\n'
     )
-    postroom = Postroom(Settings.load(path, {}))
 
-    warning = implicit_broker(postroom.settings, postroom.store, postroom.broker)
-
-    assert (warning is not None) == publish
+    assert uses_default_broker(Settings.load(path, {})) == publish
 
 
 @pytest.mark.parametrize("publish", [True, False])

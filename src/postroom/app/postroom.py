@@ -39,7 +39,7 @@ from postroom.errors import SettingsError
 from postroom.events import ConsumerPaused, Event, Observer, Stopping, Subscribed
 from postroom.message import Message
 from postroom.outbox import Outbox, QueuedMessages, SyncOutbox
-from postroom.route import DEFAULT_BROKER, Routes
+from postroom.route import Routes
 from postroom.settings import Settings, SettingsArguments, url_text, with_arguments
 from postroom.store import Store
 from postroom.tasks import DEFAULT_CONSUMER, DeclaresTasks
@@ -419,7 +419,7 @@ class Postroom(DeclaresTasks):
 
         A random suffix is added to `name`, because two relays with one name would share a lease.
         """
-        return self._runner.new_relay(name, self.consumers, self._resources.implicit_broker())
+        return self._runner.new_relay(name, self.consumers)
 
     async def run_relay(
         self, stop: asyncio.Event | None = None, *, relay: relays.Relay | None = None
@@ -445,8 +445,6 @@ class Postroom(DeclaresTasks):
             return  # it was still waiting for its database
         prepared = await self.prepare(consumer)
         broker = self._resources.broker_for(prepared)
-        if prepared.broker == DEFAULT_BROKER:
-            self._resources.warn(self._resources.implicit_broker())
         await self._runner.run_consumer(prepared, broker, stop, self.consumers)
 
     async def prepare(self, consumer: Consumer) -> Consumer:

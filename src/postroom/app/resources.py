@@ -125,14 +125,6 @@ class Resources:
         require_broker(consumer.broker, self.brokers, f"consumer {consumer.name!r} consumes from")
         return self.brokers[consumer.broker]
 
-    def implicit_broker(self) -> Finding | None:
-        """Return a warning if a database server is paired with the default local broker file."""
-        from postroom.checks.broker import implicit_broker  # noqa: PLC0415
-
-        if self.broker_is_given:
-            return None
-        return implicit_broker(self.settings, self.store, self.broker)
-
     def know(self, groups: Iterable[str]) -> None:
         """Pass these group names to the brokers that cannot list their groups."""
         named = list(groups)

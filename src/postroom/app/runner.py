@@ -10,16 +10,22 @@ import postroom.consumer.runtime  # noqa: F401 - before a relay runs, which a la
 from postroom._internal.tasks import cancel_until_done, task_group, unless_stopped
 from postroom.abilities.gap_log import accepted_losses
 from postroom.app.move_gate import MoveGate
+from postroom.app.no_broker import NoBroker
 from postroom.app.resources import Resources
 from postroom.app.standby import Standby
 from postroom.broker import Broker
-from postroom.checks.broker import needs_broker, uses_default_broker
+from postroom.checks.broker import (
+    missing_broker,
+    needs_broker,
+    require_default_broker,
+    uses_default_broker,
+)
 from postroom.checks.consumer import FirstEffect, at_start, grace_exceeded, mismatch_after_commit
 from postroom.checks.finding import Finding
 from postroom.checks.store import server_findings
 from postroom.consumer import Consumer
+from postroom.consumer.derived import is_local
 from postroom.errors import StoreError, StoreUnavailable
-from postroom.events import Event, Observer, Paused, Published
 from postroom.observe.stalls import report_stalls
 from postroom.outbox import put_count
 from postroom.process.replacement import effective_grace, replaceable
@@ -27,6 +33,7 @@ from postroom.process.signals import stopped_by_signals
 from postroom.process.watchdog import watching_loop
 from postroom.relay import Relay
 from postroom.relay.names import unique_name
+from postroom.route import DEFAULT_BROKER
 
 Run = Callable[[asyncio.Event], Coroutine[None, None, None]]
 """Works until the event is set."""
@@ -57,23 +64,23 @@ class Runner:
         self._drained_puts = resources.earlier_puts
         self._standbys: set[Standby] = set()
 
-    def new_relay(
-        self, name: str | None, consumers: Sequence[Consumer], broker_warning: Finding | None
-    ) -> Relay:
-        """Return a relay; the warning is emitted once the default broker is known to be in use."""
+    def new_relay(self, name: str | None, consumers: Sequence[Consumer]) -> Relay:
+        """Return a relay; raises SettingsError if a route or consumer needs a missing broker."""
         resources = self._resources
-        observers = list(resources.observers)
-        if uses_default_broker(resources.settings, [*consumers, *self.undeclared_consumers]):
-            resources.warn(broker_warning)
-        elif broker_warning is not None:
-            observers.append(self._warning_at_first_use(broker_warning))
+        settings, store = resources.settings, resources.store
+        known = [*consumers, *self.undeclared_consumers]
+        # Without either, the application may have tasks that are not imported yet.
+        if (known or settings.routes) and uses_default_broker(settings, known):
+            require_default_broker(settings, store, resources.broker)
+        missing = missing_broker(settings, store, resources.broker)
+        broker = NoBroker(resources.broker.features, missing) if missing else resources.broker
         return Relay(
-            resources.store,
-            resources.broker,
-            brokers=resources.brokers,
+            store,
+            broker,
+            brokers={**resources.brokers, DEFAULT_BROKER: broker},
             routes=resources.routes,
             options=resources.settings.relay,
-            observers=observers,
+            observers=resources.observers,
             name=None if name is None else unique_name(name),
             outbox=resources.name,
         )
@@ -154,6 +161,9 @@ class Runner:
         application: Sequence[Consumer] = (),
     ) -> None:
         """Run a configured consumer until `stop` is set; `application` has all consumers."""
+        if broker is not None and not is_local(consumer):
+            for store in (self._resources.store, consumer.store):
+                require_default_broker(self._resources.settings, store, broker)
         gate = MoveGate(
             consumer, broker, self.undeclared_consumers, self.application or application
         )
@@ -200,15 +210,6 @@ class Runner:
         with suppress(Exception):
             async for finding in findings:
                 self._resources.warn(finding)
-
-    def _warning_at_first_use(self, finding: Finding) -> Observer:
-        pending = [finding]
-
-        def observe(event: Event) -> None:
-            if pending and isinstance(event, Published | Paused) and event.route == "default":
-                self._resources.warn(pending.pop())
-
-        return observe
 
 
 class IdleRunner(Runner):

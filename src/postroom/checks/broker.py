@@ -4,6 +4,7 @@ import math
 import os
 from collections.abc import AsyncIterator, Collection, Iterator, Mapping
 from datetime import datetime, timedelta
+from pathlib import Path
 
 from postroom._internal.clock import span
 from postroom._internal.store_clock import store_now
@@ -21,12 +22,11 @@ from postroom.checks.finding import CONSUMER_PATH, Finding
 from postroom.checks.store import duplicate_risk
 from postroom.consumer import Consumer
 from postroom.consumer.derived import is_local
-from postroom.drivers import file_of
-from postroom.errors import BrokerUnavailable, ListingUnavailable
+from postroom.drivers import file_of, implicit_brokers
+from postroom.errors import BrokerUnavailable, ListingUnavailable, SettingsError
 from postroom.message import Limits, made_at
 from postroom.route import DEFAULT_BROKER, Routes
-from postroom.settings import Retention, Settings
-from postroom.store import Store
+from postroom.settings import Retention, Settings, resolve_sqlite_url
 
 _MAX_SCANNED = 1000
 """RabbitMQ has to read all dead letters of a group to find the oldest."""
@@ -170,18 +170,23 @@ async def old_letters(
                 )
 
 
-def implicit_broker(settings: Settings, store: Store, broker: Broker) -> Finding | None:
-    """Report a database server that is paired with the default local broker file."""
-    used = any(one.broker == DEFAULT_BROKER and one.uses_broker for one in Routes(settings.routes))
-    if not (used and settings.broker_is_implicit) or store.name in {"sqlite", "memory"}:
+def missing_broker(settings: Settings, store: object, broker: Broker) -> Finding | None:
+    """Report that a database server has no default broker: each machine would use its own file."""
+    if broker not in implicit_brokers or getattr(store, "name", "memory") in {"sqlite", "memory"}:
         return None
+    url = resolve_sqlite_url(settings.broker, Path.cwd())
     return Finding(
         about="broker",
-        problem=f"no broker is configured, so messages go to the local file {file_of(broker)}, "
-        "which other machines cannot read",
-        fix="set POSTROOM_BROKER or `broker` in postroom.toml; to keep the file, set it to "
-        f"{settings.broker}",
+        problem="no broker is configured, and a database server has no default one",
+        fix="set POSTROOM_BROKER, or `broker` in postroom.toml; if all processes run on one "
+        f'machine, broker = "{url}" keeps the embedded broker and the messages in its file',
     )
+
+
+def require_default_broker(settings: Settings, store: object, broker: Broker) -> None:
+    """Raise SettingsError for a `missing_broker`."""
+    if finding := missing_broker(settings, store, broker):
+        raise SettingsError(f"{finding.problem}; {finding.fix}")
 
 
 def uses_default_broker(

@@ -33,7 +33,8 @@ from postroom._internal.settings_reader import suggestion
 from postroom._internal.tasks import in_background, unless_stopped
 from postroom.app import Postroom
 from postroom.app.wiring import application_on, resources_of, runner_of
-from postroom.checks.broker import needs_broker
+from postroom.checks.broker import missing_broker, needs_broker
+from postroom.checks.finding import Finding
 from postroom.cli.application import (
     application_of,
     command_settings,
@@ -300,6 +301,13 @@ def is_broker_needed(postroom: AnyApp, consumers: Iterable[AnyConsumer]) -> bool
     return needs_broker(postroom.settings, postroom.brokers, list(map(sample_of, consumers)))
 
 
+def lacks_broker(postroom: AnyApp) -> Finding | None:
+    """Return the finding for a database server without a configured broker."""
+    if not isinstance(postroom, Postroom):
+        return None  # each outbox reports it
+    return missing_broker(postroom.settings, postroom.store, postroom.broker)
+
+
 def warn_of_new_broker(postroom: AnyApp, used: Container[str | None]) -> None:
     """Warn if the default broker is used, is not configured, and its file does not exist yet.
 
@@ -308,7 +316,7 @@ def warn_of_new_broker(postroom: AnyApp, used: Container[str | None]) -> None:
     """
     path = file_of(postroom.brokers[DEFAULT_BROKER])
     named = DEFAULT_BROKER not in used or "broker" in postroom.settings.origins
-    if not named and path is not None and not path.exists():
+    if not (named or lacks_broker(postroom)) and path is not None and not path.exists():
         eprint(_NEW_BROKER.format(path))
 
 

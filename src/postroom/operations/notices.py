@@ -32,7 +32,6 @@ These are the codes of a `Notice`, by subject:
 - A prune kept a consumer's ids, or messages of external routes: `longer_retention`,
   `consumer_idle`, `not_confirmed`.
 - A cancellation or a change in a broker was not recorded: `not_audited`.
-- No broker is configured: `default_broker`.
 - A failover or restore happened in the last day: `server_changed`.
 - A gap may contain no message of its group, or a broker's or the recorded gaps could not be
   checked: `possible_gap`, `gaps_not_checked`.

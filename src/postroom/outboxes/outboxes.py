@@ -25,7 +25,6 @@ from postroom.app import Postroom, applications, in_background, require_unique_n
 from postroom.app.runner import run_until_signal
 from postroom.app.wiring import runner_of
 from postroom.broker import Broker
-from postroom.checks.broker import implicit_broker, uses_default_broker
 from postroom.consumer import Consumer
 from postroom.consumer.lifespans import within_lifespans
 from postroom.drivers import broker_of, store_of
@@ -124,7 +123,6 @@ class Outboxes:
         )
         self._emit = Observers((self.health, *self._observers)).emit
         self._discoverer = None if callback is None else Discoverer(callback)
-        self._warn_of_broker = DEFAULT_BROKER not in given
         self._started: dict[str, Consumer] = {}
         """The consumers that were run, which need not have been added."""
         self.patient = patient
@@ -351,8 +349,7 @@ class Outboxes:
 
         async def relay(postroom: Postroom, stop: asyncio.Event) -> None:
             runner_of(postroom).undeclared_consumers = self._known_consumers()
-            with self._checking_broker(postroom):
-                await postroom.run_relay(stop, relay=postroom.relay(name=name))
+            await postroom.run_relay(stop, relay=postroom.relay(name=name))
 
         stopping = asyncio.Event()
         async with task_group() as group:
@@ -484,26 +481,6 @@ class Outboxes:
         sample.check()
         if sample.broker is not None:
             require_broker(sample.broker, self.brokers, f"consumer {sample.name!r} consumes from")
-
-    def _checking_broker(self, postroom: Postroom) -> AbstractContextManager[object]:
-        """Warn once if a database server's messages go to the default local broker file."""
-        finding = implicit_broker(self.settings, postroom.store, postroom.broker)
-        if finding is None or not self._warn_of_broker:
-            return nullcontext()
-        warning = events.Warned(about=finding.about, problem=finding.problem, cure=finding.fix)
-
-        def warn() -> None:
-            if self._warn_of_broker:
-                self._warn_of_broker = False
-                self._emit(warning)
-
-        def warn_at_first_use(event: events.Event) -> None:
-            if isinstance(event, events.Published | events.Paused) and event.route == "default":
-                warn()
-
-        if uses_default_broker(self.settings, self._known_consumers()):
-            warn()
-        return postroom.observing(warn_at_first_use)
 
     def _known_consumers(self) -> list[Consumer]:
         return [*map(sample_of, self.consumers), *self._started.values()]

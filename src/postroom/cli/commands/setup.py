@@ -10,6 +10,7 @@ import typer
 from postroom._internal.redact import redacted
 from postroom.abilities.optional import Abilities
 from postroom.app import Postroom, driver_url
+from postroom.checks.broker import uses_default_broker
 from postroom.checks.store import alembic
 from postroom.cli.exit_codes import CommandFailed, InvalidUsage, exit_code_for
 from postroom.cli.outboxes import on_each
@@ -22,6 +23,7 @@ from postroom.cli.runtime import (
     examples,
     global_options,
     is_broker_needed,
+    lacks_broker,
     opened,
     opened_all,
     run,
@@ -34,6 +36,7 @@ from postroom.errors import BrokerError, TopologyMissing
 from postroom.operations.members import AnyApp, AnyConsumer, outboxes_of
 from postroom.operations.status.doctor import fix_for
 from postroom.outboxes.member import location_of
+from postroom.outboxes.outboxes import sample_of
 from postroom.route import DEFAULT_BROKER, Routes
 from postroom.settings import FILE, PREFIX, Settings, resolve_sqlite_url
 from postroom.store import Store
@@ -242,6 +245,10 @@ async def _ping(
             introduce_consumer(routed, postroom.brokers.get(consumer.broker or ""))
     missing = []
     for name, broker in postroom.brokers.items() if is_needed else ():
+        if name == DEFAULT_BROKER and (finding := lacks_broker(postroom)):
+            if uses_default_broker(postroom.settings, list(map(sample_of, consumers))):
+                eprint(f"warning: {finding.problem}; {finding.fix}", "yellow")
+            continue
         try:
             await broker.ping()
         except TopologyMissing as error:

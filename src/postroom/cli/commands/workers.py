@@ -12,6 +12,8 @@ import typer
 from postroom import events
 from postroom._internal.tasks import in_background
 from postroom.app import Postroom, require_unique_names
+from postroom.app.wiring import runner_of
+from postroom.checks.broker import require_default_broker, uses_default_broker
 from postroom.cli.counters import EventCounter
 from postroom.cli.event_loop import Loop, loop_factory
 from postroom.cli.exit_codes import InvalidUsage
@@ -513,6 +515,7 @@ def _subscribed_brokers(host: AnyApp, consumers: Sequence[AnyConsumer]) -> set[s
 def _check_run(host: AnyApp, consumers: Sequence[AnyConsumer]) -> None:
     if not consumers:
         eprint(_ONLY_RELAY)
+        _require_broker(host)
     used = _subscribed_brokers(host, consumers)
     # With only local consumers, the implicit route `default` is no sign that a broker is meant.
     routes = host.settings.routes if consumers and not used else host.routes
@@ -537,4 +540,13 @@ def _check_routes(postroom: AnyApp) -> None:
     used = {route.broker for route in postroom.routes if route.uses_broker}
     if not used:
         eprint(_NOTHING_TO_SEND)
+    _require_broker(postroom)
     warn_of_new_broker(postroom, used)
+
+
+def _require_broker(host: AnyApp) -> None:
+    """Refuse a process that only relays, if its messages would have nowhere to go."""
+    if isinstance(host, Postroom) and uses_default_broker(
+        host.settings, runner_of(host).application
+    ):
+        require_default_broker(host.settings, host.store, host.broker)

@@ -47,7 +47,7 @@ _HEAD = """\
 _BROKER = """
 # The broker that messages are published to.
 """
-_NO_BROKER = "# Until you name a broker, messages go to this local file and Postroom warns.\n"
+_NO_BROKER = "# A database server has no default broker. This local file serves one machine.\n"
 _REST = """\
 # Additional brokers go in a table [brokers], each on a line such as audit = "kafka://host"; routes
 # and consumers refer to them by name.

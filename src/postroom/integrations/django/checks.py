@@ -9,8 +9,7 @@ from django.core.checks import CheckMessage, Error, Warning  # noqa: A004
 from django.db import connections
 
 from postroom.app import Postroom
-from postroom.app.wiring import resources_of
-from postroom.checks.broker import uses_default_broker
+from postroom.checks.broker import missing_broker, uses_default_broker
 from postroom.errors import SettingsError
 from postroom.integrations.django.conf import consumer_paths, databases, settings_of
 from postroom.integrations.django.declared_tasks import (
@@ -71,7 +70,8 @@ def _needs_broker(settings: Settings) -> bool:
 def _check_database(alias: str) -> Iterator[CheckMessage]:
     settings, connection = settings_of(alias), connections[alias]
     postroom = Postroom(settings)  # checks the URLs, and that their client libraries are installed
-    if (found := resources_of(postroom).implicit_broker()) is not None and _needs_broker(settings):
+    found = missing_broker(settings, postroom.store, postroom.broker)
+    if found is not None and _needs_broker(settings):
         yield Warning(
             f"For the database {alias!r}, {found.problem}.",
             hint='Set POSTROOM = {"broker": "URL"}, or the variable POSTROOM_BROKER.',

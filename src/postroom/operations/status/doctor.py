@@ -238,7 +238,9 @@ class Checker:
         if broker_checks.uses_default_broker(
             postroom.settings, sources.consumers, self._routes_with_rows
         ):
-            self._add(resources_of(postroom).implicit_broker())
+            self._add(
+                broker_checks.missing_broker(postroom.settings, postroom.store, postroom.broker)
+            )
         self._add(broker_checks.external_broker(postroom.settings, postroom.brokers))
         is_needed = broker_checks.needs_broker(
             postroom.settings, postroom.brokers, sources.consumers, self._routes_with_rows

@@ -19,7 +19,7 @@ from postroom.abilities.workers import Worker
 from postroom.app import Postroom
 from postroom.app.wiring import resources_of
 from postroom.broker import ALL_TOPICS, BacklogReader, Keeper, LagReader, QueueStatus
-from postroom.checks.broker import implicit_broker, needs_broker, uses_default_broker
+from postroom.checks.broker import missing_broker, needs_broker, uses_default_broker
 from postroom.checks.consumer import database_mismatch
 from postroom.checks.finding import Finding
 from postroom.checks.store import replication_status, server_findings
@@ -78,6 +78,7 @@ from postroom.operations.status.skips import skip_notices
 from postroom.operations.status.stalls import Stalls, with_causes
 from postroom.outboxes.discovery import reason_of
 from postroom.outboxes.member import Member, unnamed_member
+from postroom.route import DEFAULT_BROKER
 from postroom.settings import HealthOptions
 from postroom.store import (
     Pause,
@@ -210,7 +211,6 @@ class StatusReader:
                     replace(outbox, brokers=parts(name)), tenants[name]
                 )
         warnings = (
-            *self._default_broker_warning(sources.values(), [status, *outboxes.values()]),
             *health.broker_notices(self.root, brokers, passive=self.passive),
             *unchecked_notices(self.root, brokers),
             *status.warnings,
@@ -263,17 +263,6 @@ class StatusReader:
         problems = tuple(map(Finding.sentence, findings))
         return replace(status, findings=findings, problems=problems, warnings=warnings)
 
-    def _default_broker_warning(
-        self, sources: Collection[Sources], statuses: Iterable[Status | str]
-    ) -> Sequence[Notice]:
-        consumers = [consumer for own in sources for consumer in own.consumers]
-        if not uses_default_broker(self.host.settings, consumers, _routes_with_rows(statuses)):
-            return []
-        root, finding = self.root, resources_of(self.root).implicit_broker()
-        for tenant in (own for own in sources if own.postroom is not root):
-            finding = finding or implicit_broker(self.host.settings, tenant.main.store, root.broker)
-        return [Notice(code="default_broker", message=finding.sentence())] if finding else []
-
     async def _forget(self, keep: Collection[Postroom]) -> None:
         self.probed[:] = [probed for probed in self.probed if probed[0] in keep]
         for outbox in self._gap_logs.keys() - set(keep):
@@ -301,8 +290,10 @@ class StatusReader:
         introduce(self.root, (consumer.group for consumer in consumers))
         routes = _routes_with_rows([status, *outboxes])
         is_needed = needs_broker(self.host.settings, self.host.brokers, consumers, routes)
+        missing = self._missing_broker([root, *tenants.values()], consumers, routes)
         brokers = (
-            self._read_broker(name, consumers, is_needed=is_needed) for name in self.host.brokers
+            self._read_broker(name, consumers, missing, is_needed=is_needed)
+            for name in self.host.brokers
         )
         return dict(zip(tenants, outboxes, strict=True)), await asyncio.gather(*brokers), is_needed
 
@@ -432,8 +423,19 @@ class StatusReader:
             return None
         return with_code(ProblemCode.NO_WORKER, mismatch)
 
+    def _missing_broker(
+        self, sources: Iterable[Sources], consumers: Sequence[Consumer], routes: Collection[str]
+    ) -> Finding | None:
+        """Return the finding only if a route, a consumer or a message needs the default broker."""
+        settings, broker = self.host.settings, self.host.brokers[DEFAULT_BROKER]
+        is_known = settings.routes or consumers or routes
+        if not (is_known and uses_default_broker(settings, consumers, routes)):
+            return None
+        findings = (missing_broker(settings, own.main.store, broker) for own in sources)
+        return next(filter(None, findings), None)
+
     async def _read_broker(
-        self, name: str, consumers: Sequence[Consumer], *, is_needed: bool
+        self, name: str, consumers: Sequence[Consumer], missing: Finding | None, *, is_needed: bool
     ) -> BrokerStatus:
         broker, url = self.host.brokers[name], redacted(self.host.settings.by_broker.get(name, ""))
         consumers = [consumer for consumer in consumers if consumer.broker == name]
@@ -449,6 +451,8 @@ class StatusReader:
         )
         if not is_needed:
             return replace(status, queues=())
+        if missing is not None and name == DEFAULT_BROKER:
+            return replace(status, reachable=False, error=f"{missing.problem}; {missing.fix}")
         try:
             async with asyncio.timeout(_BROKER_TIMEOUT if self.monitoring else None):
                 await ping(broker, probe=self.probe and self.probe_brokers, passive=self.passive)
