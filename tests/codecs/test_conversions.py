@@ -5,7 +5,6 @@ from dataclasses import dataclass, make_dataclass
 from datetime import UTC, datetime
 from decimal import Decimal
 from enum import IntEnum
-from math import inf, nan
 from typing import Annotated, Any, Literal, NamedTuple, TypedDict
 
 import msgspec
@@ -14,9 +13,9 @@ import pytest
 from pydantic.alias_generators import to_camel
 
 from postroom import Codec, Message, message, upcast
-from postroom._internal.logs import warn_once
 from postroom.codecs import decode, encode
 from postroom.codecs.decoding import Body
+from postroom.codecs.serializers import to_library_json
 from postroom.errors import Undecodable, UnknownType
 
 Size = IntEnum("Size", {"LARGE": 3})
@@ -73,17 +72,15 @@ def value_of(written, cls, count="1"):
         (Literal[3], "3.0", 3),
         (Size, '"3"', Size.LARGE),
         (float, '"1.50"', 1.5),
-        (float, '"NaN"', nan),
-        (float | None, "-Infinity", -inf),
         (bool, '"false"', False),
         (bool, "1", True),
-        (dict, '{"a": [NaN, "NaN", 3.0, "3"]}', {"a": [nan, "NaN", 3.0, "3"]}),
+        (dict, '{"a": ["NaN", 3.0, "3"]}', {"a": ["NaN", 3.0, "3"]}),
         (dict[int, list[int]], '{"1": [2.0, "3"]}', {1: [2, 3]}),
         (tuple[str, int], '["1", "2"]', ("1", 2)),
         (Pair, '["1", "2"]', Pair("1", 2)),
         (Row, '["Row", "1", "2"]', Row("1", 2)),
         (Note | Line, '{"type": "Line", "unitCount": "3"}', Line(3)),
-        (Reading, '{"value": NaN}', Reading(value=nan)),
+        (Reading, '{"value": "1.5"}', Reading(value=1.5)),
     ],
 )
 def test_it_is_converted(kind, written, value):
@@ -141,9 +138,9 @@ def test_pydantic_converts_unless_the_model_is_strict():
     fields = {"value": (dict, ...), "count": (int, ...)}
     strict = pydantic.create_model("Event", __config__={"strict": True}, **fields)
 
-    value = value_of('{"a": NaN}', pydantic.create_model("Event", **fields), count='"3"')
+    value = value_of('{"a": 1}', pydantic.create_model("Event", **fields), count='"3"')
 
-    assert repr(value) == "{'a': nan}"
+    assert repr(value) == "{'a': 1}"
     with pytest.raises(Undecodable, match="into=bytes"):
         value_of("{}", strict, count='"3"')
 
@@ -152,7 +149,6 @@ def test_nan_hides_no_id_and_is_none():
     sent = arrived('{"id": 1.50, "ratio": NaN}')
 
     assert (Body(sent).text_at("id"), Body(sent).text_at("ratio")) == ("1.50", None)
-    assert repr(decode(sent, dict)) == "{'id': 1.5, 'ratio': nan}"
 
 
 def test_an_upcast_payload_is_converted_and_a_later_revision_waits():
@@ -209,24 +205,24 @@ def test_a_model_with_output_aliases_reads_what_it_wrote(zone):
     assert decode(encode(Wrapped(paid)), Wrapped) == Wrapped(paid)
 
 
+class Discount(pydantic.BaseModel):
+    amount: Decimal = pydantic.Field(Decimal(0), serialization_alias="amountOff")
+
+
 @pytest.mark.parametrize(
-    ("field", "payload", "warns"),
+    "codec",
     [
-        (float, '{"value": NaN}', True),
-        (float, '{"value": "-Infinity"}', True),
-        (list[float], '{"value": [1, Infinity]}', True),
-        (dict, '{"value": {"rates": [NaN]}}', True),
-        (float, '{"value": "1.5"}', False),
-        (float, '{"value": 1, "unknown": NaN}', False),
-        (str, '{"value": "NaN"}', False),
+        Codec(),
+        Codec(
+            content_type="application/msgpack",
+            encode=lambda event, _: msgspec.msgpack.encode(json.loads(to_library_json(event))),
+            decode=lambda received: msgspec.msgpack.decode(received.payload),
+        ),
     ],
 )
-def test_nan_or_infinity_gets_one_warning_for_each_type(caplog, field, payload, warns):
-    warn_once.cache_clear()
-    cls = make_dataclass("Reading", [("value", field)])
+def test_a_field_with_an_output_alias_does_not_get_its_default(codec):
+    model = message("t", codec=codec)(pydantic.create_model("Model", __base__=Discount))
+    wrapper = message("t", codec=codec)(make_dataclass("Wrapper", [("discount", Discount)]))
 
-    for kind in ("price", "price", "weight"):
-        decode(Message(type=kind, payload=payload.encode(), content_type="application/json"), cls)
-
-    subjects = [record.getMessage().partition(":")[0] for record in caplog.records]
-    assert subjects == (["type price", "type weight"] if warns else [])
+    for event in (model(amount=500), wrapper(Discount(amount=500))):
+        assert decode(encode(event), type(event)) == event

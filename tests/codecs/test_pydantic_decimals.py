@@ -74,11 +74,12 @@ def test_other_fields_are_read_as_pydantic_reads_them():
     assert repr(read(text, Mixed)) == repr(Mixed.model_validate_json(text))
 
 
-def test_a_constraint_may_accept_only_the_rounded_number():
+def test_a_number_is_not_rounded_to_meet_a_constraint():
     class Price(BaseModel):
         price: Decimal = Field(decimal_places=2)
 
-    assert read('{"price": 19.899999999999999}', Price).price == Decimal("19.9")
+    with pytest.raises(Undecodable, match="decimal places"):
+        read('{"price": 19.899999999999999}', Price)
 
 
 def test_json_that_only_pydantic_accepts_is_still_read():

@@ -77,10 +77,10 @@ def test_it_is_read_like_a_labelled_one(simple, sent):
 
 
 @pytest.mark.parametrize("content_type", ["", ENVELOPE])
-def test_its_data_may_have_infinity(simple, content_type):
-    data = {"limit": -inf, "text": 'a "NaN" \\', "NaN": [inf]}
+def test_a_field_that_the_class_lacks_may_have_infinity(simple, content_type):
+    data = {"limit": -inf, "id": 7, "customer": 'a "NaN" \\', "NaN": [inf]}
 
-    assert handled(simple, arrived("", content_type, data=data), into=dict)[-1] == data
+    assert handled(simple, arrived("", content_type, data=data))[-1] == Placed(7, data["customer"])
 
 
 @pytest.mark.parametrize(

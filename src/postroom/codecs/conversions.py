@@ -3,13 +3,11 @@
 msgspec's `strict=False` would lose some: it reads "null" as None, and rounds 3.0000000000000001.
 
 A float such as 3.0 becomes an `int` only below 2**53, and text becomes a `float` only if it keeps
-all digits. NaN and Infinity without quotes are read as floats, also inside a dict, but not in an
-upcaster's input or in MassTransit's envelope; `ids.body` takes them for null. They log one warning
-for each message type, because they spread through a sum without an error.
+all digits. NaN and Infinity are read, so that one in an unknown field does no harm; `decoding`
+refuses an event that has one.
 """
 
 import json
-import math
 import re
 from contextlib import suppress
 from decimal import Decimal
@@ -18,18 +16,13 @@ from typing import Any
 import msgspec
 from msgspec import inspect as types
 
-from postroom._internal.logs import warn_once
-from postroom._printable import printable
 from postroom.codecs.errors import JSON_ERRORS
 from postroom.codecs.foreign import ROUNDS_UP, field_types
-from postroom.codecs.serializers import codec_of, is_model, models_in, read_part, reader
-from postroom.route import type_title
+from postroom.codecs.serializers import JsonNumber, codec_of, is_model, models_in, read_part, reader
 
 _INTEGER = re.compile(r"(-?(?:0|[1-9][0-9]*))(?:\.0+)?")
 _NUMBER = re.compile(r"-?(?:0|[1-9][0-9]*)(?:\.[0-9]+)?(?:[eE][-+]?[0-9]{1,3})?")
 _NON_FINITE = {"NaN", "Infinity", "-Infinity"}
-_IS_NOT_FINITE = "a message has NaN or infinity, which its handler gets as a float"
-_IS_NOT_FINITE_FIX = "if the handler cannot use that, check the field with math.isfinite"
 _BOOLEANS = {"true": True, "false": False, 1: True, 0: False}
 _EXACT_FLOATS = 2**53
 """From here on, a sender's float may have rounded the integer."""
@@ -46,24 +39,20 @@ _FROM_TEXT = (
 )
 
 
-class _Float(float):
-    """A JSON number with a fraction or an exponent, and the digits that were written."""
-
-    text: str
-
-
-def read_converted(document: bytes, cls: Any, message_type: str) -> Any:
+def read_converted(document: bytes, cls: Any) -> Any:
     """Return the event; None if there is nothing to convert. Raises one of `JSON_ERRORS`."""
     if is_model(cls):  # pydantic converts numbers itself, unless the model is strict
         return codec_of(cls) and _read_own_output(cls, document)
     try:
-        data = json.loads(document.decode(), parse_float=_parse_float, parse_constant=_parse_float)
+        data = json.loads(
+            document.decode(), parse_float=JsonNumber.parse, parse_constant=JsonNumber.parse
+        )
     except JSON_ERRORS:
         return None
-    return from_converted(data, cls, message_type)
+    return from_converted(data, cls)
 
 
-def from_converted(data: object, cls: Any, message_type: str) -> Any:
+def from_converted(data: object, cls: Any) -> Any:
     """Like `read_converted`, for plain data."""
     if is_model(cls):
         return None
@@ -79,10 +68,7 @@ def from_converted(data: object, cls: Any, message_type: str) -> Any:
         document = json.dumps(value).encode()  # which keeps NaN
         return _read_own_output(kind, document) if has_codec else reader(kind)(document)
 
-    event = msgspec.convert(converted, cls, dec_hook=read_custom, str_keys=True)
-    if converter.has_non_finite:
-        warn_once(f"type {printable(type_title(message_type))}", _IS_NOT_FINITE, _IS_NOT_FINITE_FIX)
-    return event
+    return msgspec.convert(converted, cls, dec_hook=read_custom, str_keys=True)
 
 
 def _read_own_output(cls: type, document: bytes) -> object:
@@ -92,18 +78,9 @@ def _read_own_output(cls: type, document: bytes) -> object:
     return pydantic_models.read_own_output(cls, document)
 
 
-def _parse_float(text: str) -> _Float:
-    number = _Float(text)
-    if math.isinf(number) and text not in _NON_FINITE:
-        raise ValueError("the number is out of range")
-    number.text = text
-    return number
-
-
 class _Converter:
     def __init__(self) -> None:
         self.has_converted = False
-        self.has_non_finite = False
 
     def convert(self, value: object, kind: types.Type | None) -> object:
         """Return the data for `msgspec.convert`, which reports whatever still does not fit."""
@@ -125,7 +102,7 @@ class _Converter:
 
     def _convert_simple(self, value: object, options: list[types.Type]) -> object:
         classes = {cls for option in options for cls in _json_classes(option)}
-        text = value.text if isinstance(value, _Float) else None
+        text = value.text if isinstance(value, JsonNumber) else None
         self.has_converted |= text in _NON_FINITE
         if text is not None and float not in classes and _has(options, types.DecimalType):
             return Decimal(text)
@@ -137,8 +114,6 @@ class _Converter:
                 self.has_converted = True
                 plain = converted
                 break
-        if options and isinstance(plain, float):  # an unknown field has no options
-            self.has_non_finite |= not math.isfinite(plain)
         return plain
 
 
@@ -157,7 +132,7 @@ def _without_loss(value: object, cls: type) -> float | None:
     if cls is int:
         return int(found[1]) if (found := _INTEGER.fullmatch(value)) else None
     is_exact = _NUMBER.fullmatch(value) and Decimal(value) == Decimal(repr(float(value)))
-    return float(value) if is_exact or value in _NON_FINITE else None
+    return float(value) if is_exact else None
 
 
 def _options(kind: types.Type | None) -> list[types.Type]:

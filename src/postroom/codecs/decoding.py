@@ -2,10 +2,11 @@
 
 import json
 import re
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from datetime import date, datetime, time, timedelta
 from decimal import Decimal
+from functools import cache, partial
 from typing import Any, cast
 
 import msgspec
@@ -23,7 +24,18 @@ from postroom.codecs.foreign import (
     without_rounding,
 )
 from postroom.codecs.revisions import revisions_of, upcast_data
-from postroom.codecs.serializers import codec_of, field_value, from_data, reader, to_json
+from postroom.codecs.serializers import (
+    JsonNumber,
+    codec_of,
+    field_value,
+    from_data,
+    has_own_parser,
+    is_model,
+    models_in,
+    optional_fields,
+    reader,
+    to_json,
+)
 from postroom.errors import Undecodable
 from postroom.message import Codec, Message, is_sensitive
 from postroom.route import task_name
@@ -40,6 +52,11 @@ OTHER_WAYS = (
 )
 _plain_data = msgspec.json.Decoder(float_hook=str).decode
 """Keeps every digit of a number."""
+_upcaster_input = msgspec.json.Decoder(float_hook=JsonNumber.parse).decode
+_NON_FINITE = re.compile(rb"(?:nan|inf|infinity)\b")
+_ENVELOPE_MEMBER = re.compile(rb'"(?:specversion|schema|after|TopicArn|detail-type|messageType)"')
+_LONG_NUMBER = re.compile(rb"\d[\d.]{16}")
+"""A float keeps the digits of any shorter one."""
 
 
 def decode[T](message: Message, cls: type[T], *, max_bytes: int = MAX_DECOMPRESSED) -> T:
@@ -86,25 +103,81 @@ def _read[T](
     """Read plain JSON. Unless `exact`, what does not fit the class is unwrapped or converted."""
     kind: Any = cls
     received, known = revisions
-    document = payload if received == known else None
+    converts = not exact and message.content_type != TEXT_FIELDS
+    parse = _parser(kind, strict=message.content_type != TEXT_FIELDS)
+    document = None
     try:
-        if document is None:
-            data = upcast_data(reader(Any)(payload), message, cls, since=received, until=known)
-            document = to_json(data)
+        if received < known:
+            data = upcast_data(_upcaster_input(payload), message, cls, since=received, until=known)
+            document = _json_of(data)
+        else:
+            document = payload
         if NEAR_NEXT_SECOND in document:
             document = without_rounding(document, cls)
-        parse = reader(kind, strict=False) if message.content_type == TEXT_FIELDS else reader(kind)
-        return cast("T", parse(document))
+        event: T = parse(document)
     except JSON_ERRORS:
-        if exact or message.content_type == TEXT_FIELDS:
+        if not converts:
             raise
         if (cloudevent := _cloudevent_for(cls, payload)) is not None:
             return _read(cloudevent.payload, message, cls, revisions)
-        from postroom.codecs.conversions import read_converted  # noqa: PLC0415 - rarely needed
-
-        if document is None or (event := read_converted(document, cls, message.type)) is None:
+        parse = partial(_converted, kind)
+        if document is None or (event := parse(document)) is None:
             raise
-        return cast("T", event)
+    if optional_fields(kind) and _ENVELOPE_MEMBER.search(document):
+        from postroom.codecs import unread_envelopes as unread  # noqa: PLC0415 - rarely needed
+
+        inner = _cloudevent_for(cls, payload)
+        if inner is not None and unread.has_unread_fields(event, cls, document, inner.payload):
+            return _read(inner.payload, message, cls, revisions)
+        unread.refuse_unread_envelope(event, cls, document)
+    return _with_sent_numbers(event, kind, document, parse)
+
+
+def _with_sent_numbers[T](event: T, cls: Any, document: bytes, parse: Callable[[bytes], T]) -> T:
+    text = document.lower()
+    # The regular expression alone would be slow.
+    if (b"nan" in text or b"inf" in text) and _NON_FINITE.search(text):
+        _refuse_non_finite(event)
+    if has_own_parser(cls) and _LONG_NUMBER.search(document):
+        from postroom.codecs.numbers import with_every_digit  # noqa: PLC0415 - rarely needed
+
+        return with_every_digit(event, document, parse)
+    return event
+
+
+@cache
+def _parser(cls: Any, *, strict: bool) -> Callable[[bytes], Any]:
+    parse = reader(cls) if strict else reader(cls, strict=False)
+    if codec_of(cls) is None or not (models := [cls] if is_model(cls) else models_in(cls)):
+        return parse
+    from postroom.codecs.pydantic_models import has_output_aliases  # noqa: PLC0415 - optional
+
+    def parse_own_output(document: bytes) -> object:
+        """The other way round, a field with an output alias would get its default."""
+        event = _converted(cls, document) if any(map(has_output_aliases, models)) else None
+        return parse(document) if event is None else event
+
+    return parse_own_output
+
+
+def _converted(cls: Any, document: bytes) -> Any:
+    from postroom.codecs.conversions import read_converted  # noqa: PLC0415 - rarely needed
+
+    return read_converted(document, cls)
+
+
+def _refuse_non_finite(value: object) -> None:
+    from postroom.codecs.numbers import refuse_non_finite  # noqa: PLC0415 - rarely needed
+
+    refuse_non_finite(value)
+
+
+def _json_of(data: object) -> bytes:
+    """Encode what an upcaster or a codec has returned; msgspec would write NaN as null."""
+    document = to_json(data)
+    if b"null" in document:
+        _refuse_non_finite(data)
+    return document
 
 
 def _cloudevent_for(cls: type, payload: bytes) -> Message | None:
@@ -135,7 +208,7 @@ def _read_with_codec[T](
     if isinstance(result, str):
         result = result.encode()
     if isinstance(result, bytes) or codec.is_json:
-        payload = result if isinstance(result, bytes) else to_json(result)
+        payload = result if isinstance(result, bytes) else _json_of(result)
         return _read(payload, message, cls, revisions, exact=exact)
     data = upcast_data(result, message, cls, since=revisions[0], until=revisions[1])
     try:
@@ -148,7 +221,7 @@ def _read_with_codec[T](
         from postroom.codecs.conversions import from_converted  # noqa: PLC0415 - rarely needed
 
         with suppress(*JSON_ERRORS):  # JSON Schema allows 3.0 for an integer
-            if not exact and (event := from_converted(data, cls, message.type)) is not None:
+            if not exact and (event := from_converted(data, cls)) is not None:
                 return cast("T", event)
         raise
 

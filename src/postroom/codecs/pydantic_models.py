@@ -3,14 +3,17 @@
 Imported only when such a class is used, so that pydantic stays optional.
 """
 
+import json
 from collections.abc import Callable, Iterator
 from contextlib import suppress
 from functools import cache, partial
 from typing import Any
 
+import msgspec
 from pydantic import PydanticUserError, TypeAdapter, ValidationError
 from pydantic_core import SchemaValidator
 
+from postroom.codecs.errors import JSON_ERRORS
 from postroom.codecs.pydantic_decimals import DecimalPaths, decimal_paths, quoted
 from postroom.codecs.sqlmodel_tables import has_table, validating
 
@@ -34,22 +37,42 @@ def write_for_others(event: object) -> bytes:
 
 def computed_fields(cls: type) -> list[str]:
     """Return the names of the computed fields of the model and of the models in it."""
-    names = set()
+    computed = (each for each in _schemas(cls) if each.get("type") == "computed-field")
+    return sorted({each["property_name"] for each in computed})
+
+
+@cache
+def has_output_aliases(cls: type) -> bool:
+    """Return whether the model, or one in it, writes a field under another name than it reads."""
+    return any(
+        isinstance(alias := each.get("serialization_alias"), str)
+        and alias != each.get("validation_alias")
+        for each in _schemas(cls)
+    )
+
+
+def _schemas(cls: type) -> Iterator[dict[str, Any]]:
     waiting: list[Any] = [_adapter(cls).core_schema]
     while waiting:
         schema = waiting.pop()
         if isinstance(schema, list | tuple):
             waiting.extend(schema)
         elif isinstance(schema, dict):
-            if schema.get("type") == "computed-field":
-                names.add(schema["property_name"])
+            yield schema
             waiting.extend(schema.values())
-    return sorted(names)
 
 
 def from_data(data: object, cls: type) -> object:
-    """Return the model for Python values. Raises ValueError with the failing path."""
+    """Return the model for a codec's Python values. Raises ValueError with the failing path."""
+    if has_output_aliases(cls):
+        data = _with_input_names(data, cls)
     return _validated(_adapter(cls).validate_python, data)
+
+
+def _with_input_names(data: object, cls: type) -> object:
+    from postroom.codecs.pydantic_aliases import with_input_names  # noqa: PLC0415 - rarely needed
+
+    return with_input_names(data, dict(_adapter(cls).core_schema))
 
 
 def _validated(validate: Callable[[Any], Any], value: object) -> Any:
@@ -65,12 +88,8 @@ def reader(cls: type) -> Callable[[bytes], object]:
 
     def read(payload: bytes) -> object:
         validate, places = _validation(cls)
-        if places is not None and (exact := quoted(payload, places)) != payload:
-            # A constraint such as decimal_places may accept only the rounded number.
-            with suppress(ValidationError):
-                return validate(exact)
         try:
-            return validate(payload)
+            return validate(payload if places is None else quoted(payload, places))
         except ValidationError as error:
             # No chaining: the traceback would show payload values.
             raise ValueError("; ".join(_error_lines(error))) from None
@@ -80,9 +99,10 @@ def reader(cls: type) -> Callable[[bytes], object]:
 
 def read_own_output(cls: type, payload: bytes) -> object:
     """Like `reader`, for what `write_for_others` writes."""
-    from postroom.codecs.pydantic_aliases import with_input_names  # noqa: PLC0415 - rarely needed
-
-    return reader(cls)(with_input_names(payload, dict(_adapter(cls).core_schema)))
+    with suppress(*JSON_ERRORS):  # pydantic reports it
+        data = json.loads(payload, parse_float=msgspec.Raw, parse_constant=msgspec.Raw)
+        payload = msgspec.json.encode(_with_input_names(data, cls))
+    return reader(cls)(payload)
 
 
 def codec_of(

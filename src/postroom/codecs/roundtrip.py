@@ -109,8 +109,8 @@ def _changed_part(value: object, decoded: object) -> str:
     are_dicts = isinstance(value, dict) and isinstance(decoded, dict)
     if type(value) is not type(decoded) and not are_dicts:
         return f" (from {type(value).__qualname__} to {type(decoded).__qualname__})"
-    decoded_parts = dict(_parts(decoded))
-    for step, part in _parts(value):
+    decoded_parts = dict(parts_of(decoded))
+    for step, part in parts_of(value):
         if step in decoded_parts and not is_same_content(part, decoded_parts[step]):
             return step + _changed_part(part, decoded_parts[step])
     return ""
@@ -234,7 +234,7 @@ def _problem_of(value: object) -> str | None:
             return surrogate(error)
     if isinstance(value, datetime) and value.utcoffset() is None:
         return _NAIVE
-    if not list(_parts(value)):
+    if not list(parts_of(value)):
         try:
             to_json(value)
         except JSON_ERRORS as error:
@@ -254,7 +254,7 @@ def walk(value: object, path: str) -> Iterator[tuple[str, object]]:
     """Yield a value and all its nested values, each with its path."""
     yield path, value
     if type(value) not in _LEAVES:
-        for step, part in _parts(value):
+        for step, part in parts_of(value):
             yield from walk(part, path + step)
 
 
@@ -262,7 +262,7 @@ _LEAVES = frozenset({str, int, float, bool, bytes, type(None), Decimal, UUID, da
 """Common types without nested values; a fast path, because `_parts` is slow to find none."""
 
 
-def _parts(value: object) -> Iterator[tuple[str, object]]:
+def parts_of(value: object) -> Iterator[tuple[str, object]]:
     """Yield the direct children of a value: fields, items and keys."""
     if isinstance(value, Mapping):
         for key, item in value.items():

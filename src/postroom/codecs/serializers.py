@@ -1,12 +1,13 @@
 """Encode and decode JSON with msgspec, or with pydantic for pydantic classes."""
 
+import math
 from collections.abc import Callable, Iterable, Iterator
 from datetime import date, datetime, time, timedelta
 from decimal import Decimal
 from functools import cache, partial
 from pathlib import PurePath
 from types import NoneType
-from typing import Any, get_origin
+from typing import Any, Self, get_origin
 
 import msgspec
 
@@ -26,6 +27,25 @@ _COPIERS: dict[type, Callable[[Any, Any], object]] = {
 }
 """The types whose subclasses msgspec rejects, each with a function that copies into a class."""
 _JSON_CLASSES = (str, int, float, list, dict, NoneType)
+
+
+class JsonNumber(float):
+    """A JSON number with a fraction or an exponent, which prints and encodes as it was written."""
+
+    text: str
+
+    @classmethod
+    def parse(cls, text: str) -> Self:
+        """Raises ValueError for a number beyond the range of a float."""
+        number = cls(text)
+        if math.isinf(number) and not text.endswith("Infinity"):
+            raise ValueError("the number is out of range")
+        number.text = text
+        return number
+
+    def __repr__(self) -> str:
+        """Return every digit, so that `Decimal(str(number))` is exact."""
+        return self.text
 
 
 def to_json(value: object) -> bytes:
@@ -134,6 +154,15 @@ def models_in(annotation: Any) -> list[Any]:
     return list(filter(is_model, (getattr(kind, "cls", None) for kind in kinds)))
 
 
+@cache
+def has_own_parser(cls: Any) -> bool:
+    """Return whether pydantic or `read_part` reads a part of the class, instead of msgspec."""
+    return is_model(cls) or any(
+        isinstance(kind, msgspec.inspect.CustomType)
+        for kind in nested_kinds(msgspec.inspect.type_info(cls))
+    )
+
+
 def _is_readable(cls: Any) -> bool:
     if builtin_base(cls) is not None or is_model(cls) or issubclass(cls, PurePath):
         return True
@@ -213,14 +242,15 @@ def wire_name(cls: Any, name: str) -> str:
 def has_default_value(event: object, name: str) -> bool:
     """Return whether the field equals its default, or gets its default from a factory."""
     cls: Any = type(event)
-    field = _optional_fields(cls).get(name)
+    field = optional_fields(cls).get(name)
     if field is None:
         return False
     return callable(field.default_factory) or field.default == getattr(event, name)
 
 
 @cache
-def _optional_fields(cls: Any) -> dict[str, Any]:
+def optional_fields(cls: Any) -> dict[str, Any]:
+    """Return the descriptions of the fields that have a default, by name."""
     if is_model(cls):
         described = cls.__pydantic_fields__.items()
         return {name: field for name, field in described if not field.is_required()}
@@ -253,6 +283,8 @@ def is_model(cls: Any) -> bool:
 
 def _write_part(value: object) -> object:
     """Encode a subclass of a built-in type, a path, or a pydantic model in another type."""
+    if isinstance(value, JsonNumber):
+        return msgspec.Raw(value.text)
     cls: Any = type(value)
     if (base := builtin_base(cls)) is not None:
         return _COPIERS[base](base, value)
