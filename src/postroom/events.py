@@ -171,14 +171,6 @@ class SettleRefused(Event):
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class LaneMismatch(Event):
-    """A row's writer computed the wrong lane for its key."""
-
-    entry: Entry
-    expected: int
-
-
-@dataclass(frozen=True, slots=True, kw_only=True)
 class Reached(Event):
     """The broker responded to a probe while the route was idle."""
 

@@ -124,14 +124,90 @@ async def test_a_declared_version_is_checked(simple, rule, steps):
     assert simple.effects() == [("a", step) for step in steps]
 
 
-async def test_a_declared_version_is_not_counted_under_the_producers_other_key(simple):
-    await simple.publish(*(replace(foreign("created", order, 1), key="ann") for order in "ab"))
+async def test_the_declared_key_replaces_another_producers_key(simple):
+    simple.invoke = lambda event, _: 1 / event.total
+    sent = [foreign("created", "a", 1), foreign("cancelled", "a", 2)]
+    await simple.publish(*(replace(one, key=f"random-{n}") for n, one in enumerate(sent)))
 
-    await simple.consume(consumer_of(simple, versions=IgnoreStale(), **RULES), until=simple.done(2))
+    await simple.consume(
+        consumer_of(simple, errors={Exception: "dead"}, on_dead="park", **RULES),
+        until=simple.done(2),
+    )
+
+    rows = await simple.store.find(Query(key="a"), limit=9)
+    assert [(row.message.version, row.attempts) for row in rows] == [(1, 1), (2, 0)]
+
+
+async def test_a_declared_version_is_counted_under_the_declared_key(simple):
+    sent = [foreign("created", "a", 2), foreign("created", "b", 1), foreign("created", "a", 1)]
+    await simple.publish(*(replace(one, key="ann") for one in sent))
+
+    await simple.consume(consumer_of(simple, versions=IgnoreStale(), **RULES), until=simple.done(3))
+
+    assert sorted(simple.effects()) == [("a", 2), ("b", 1)]
+    assert not warnings(simple)
+
+
+async def test_the_producers_key_stays_if_a_handler_has_no_other(simple):
+    await simple.publish(*(replace(foreign("created", order, 1), key="ann") for order in "ab"))
+    consumer = consumer_of(simple, versions=IgnoreStale(), **RULES)
+    consumer.on("deleted")(lambda _: None)
+
+    await simple.consume(consumer, until=simple.done(2))
 
     assert simple.effects() == [("a", 1), ("b", 1)]
     [warning] = warnings(simple)
     assert "a key other than its field 'order_number'" in warning
+
+
+async def test_a_message_whose_key_cannot_be_read_is_not_handled_without_it(simple):
+    @message("created", key="shop")
+    class Derived(msgspec.Struct, rename="camel"):
+        order_number: str
+
+        @property
+        def shop(self):
+            return self.order_number.split("/")[1]
+
+    consumer = bare_consumer(simple, **RULES)
+    consumer.on(Derived)(lambda _: None)
+
+    results = await deliver(consumer, foreign("created", "a", 1), foreign("created", "a/1", 2))
+
+    assert results == [Result.DEAD, Result.DONE]
+
+
+async def test_the_only_handler_of_a_topic_gets_no_event_whose_envelope_names_another(simple):
+    consumer = bare_consumer(simple, ids=RULES["ids"])
+    handled = []
+    consumer.on(Created, topic="orders")(handled.append)
+    consumer.on("urn:Cancelled", into=Cancelled)(handled.append)
+    kinds = {"urn:Created": 1, "urn:Cancelled": 2}
+    sent = (
+        replace(foreign("", "a", n), headers={"MT-MessageType": urn}) for urn, n in kinds.items()
+    )
+
+    await deliver(consumer, *sent)
+
+    assert handled == [Created("a", 1), Cancelled("a", 2)]
+
+
+def test_versions_refuses_classes_with_different_key_fields(simple):
+    @message("renamed", key="customer", version="step")
+    class Renamed(msgspec.Struct):
+        customer: str
+        step: int
+
+    def check(**options):
+        consumer = consumer_of(simple, **options)
+        consumer.on(Renamed)(lambda _: None)
+        consumer.check()
+
+    for rule in (IgnoreStale(), ParkGaps()):
+        with pytest.raises(SettingsError, match=r"'order_number' in .* and 'customer' in renamed"):
+            check(versions=rule)
+    check()
+    check(versions=IgnoreStale(), key_from=lambda delivery: delivery.message.key)
 
 
 async def test_an_undecodable_message_parks_its_declared_key(simple):
@@ -236,7 +312,9 @@ async def test_messages_without_ids_or_keys_die_in_arrival_order(simple):
 
 async def test_different_dead_letters_that_get_one_id_are_reported_and_kept(simple):
     await simple.publish(foreign("created", "a", 1), foreign("cancelled", "a", 2))
-    await simple.consume(consumer_of(simple, **RULES | {"ids": ids.own}), until=simple.done(2))
+    await simple.consume(
+        consumer_of(simple, on_dead="continue", **RULES | {"ids": ids.own}), until=simple.done(2)
+    )
     wrong = consumer_of(simple, **RULES | {"ids": ids.body("orderNumber")})
     operations = Operations(Postroom(Settings(), store=simple.store, broker=simple.broker))
 
@@ -371,7 +449,9 @@ async def test_a_rules_exception_follows_errors(simple, errors, failures, steps,
         return RULES["ids"](delivery)
 
     await simple.publish(foreign("created", "a", 1), foreign("cancelled", "a", 2))
-    consumer = consumer_of(simple, errors=errors, probe=SHORT.backoff, **RULES | {"ids": flaky})
+    consumer = consumer_of(
+        simple, errors=errors, on_dead="continue", probe=SHORT.backoff, **RULES | {"ids": flaky}
+    )
 
     await simple.consume(consumer, until=simple.done(2))
 
@@ -484,7 +564,7 @@ async def test_a_class_declares_its_key_and_sensitivity_also_through_into(simple
     assert "secret" not in repr(delivery.message) + identity_error(delivery).reason
 
 
-async def test_a_declared_field_that_the_class_lacks_only_warns(simple):
+async def test_a_declared_field_that_the_class_lacks_is_named_in_the_dead_letter(simple):
     @message("created", key="number")
     @dataclass
     class Partial:
@@ -493,8 +573,9 @@ async def test_a_declared_field_that_the_class_lacks_only_warns(simple):
     consumer = bare_consumer(simple, **RULES)
     consumer.on(Partial)(lambda _: None)
 
-    assert await deliver(consumer, foreign("created", "a", 1)) == [Result.DONE]
-    assert "the field 'number'" in warnings(simple)[0]
+    assert await deliver(consumer, foreign("created", "a", 1)) == [Result.DEAD]
+    [dead] = await simple.store.find(DEAD, limit=9)
+    assert "the field 'number'" in dead.error
 
 
 @pytest.mark.parametrize(

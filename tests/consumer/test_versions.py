@@ -12,18 +12,21 @@ from typing import Any
 
 import pytest
 
-from postroom import IgnoreStale, ParkGaps, events
+from postroom import IgnoreStale, ParkGaps, Query, events
 from postroom.broker import Delivery
 from postroom.brokers.memory import MemoryBroker
 from postroom.brokers.memory.subscription import MemoryDelivery
 from postroom.consumer import Consumer
+from postroom.consumer.stored.gaps import GapScheduler
+from postroom.desk import Desk
 from postroom.errors import BrokerError, SettingsError
 from postroom.message import Message, State
 from postroom.stores.sqlite import SqliteStore
 from postroom.testing.clock import ManualClock
 from tests.consumer.conftest import Billing, OrderPlaced, _message, billing_on, numbers
 from tests.consumer.postgresql import SERVERS, PostgresqlBilling, postgresql_billing
-from tests.support.consuming import QUICK, failing, rows
+from tests.support.consuming import QUICK, failing, record_calls, rows
+from tests.support.waiting import until
 
 KEYS = ("ann", "bob", "cid")
 
@@ -200,6 +203,28 @@ async def test_a_key_goes_on_when_patience_is_over(
     skipped = [one.message.version for one in simple.events if isinstance(one, events.GapSkipped)]
     assert skipped == [3, 7]
     assert stale(simple) == 1
+
+
+@pytest.mark.parametrize("readable", [True, False])
+async def test_a_version_that_is_a_dead_letter_is_not_skipped(simple, readable, monkeypatch):
+    first, second, third = versions("ann", (1, 2, 3))
+    simple.invoke = lambda order, _: 1 / (order.number - 2)
+    options = {"mode": "direct", "errors": {ZeroDivisionError: "dead"}, **QUICK}
+    await simple.publish(first, third, second if readable else replace(second, version=None))
+    await simple.consume(simple.consumer(versions=ParkGaps(), **options), until=simple.done(3))
+    brief = simple.consumer(versions=ParkGaps(patience=timedelta(milliseconds=1)), **options)
+    skips = record_calls(monkeypatch, GapScheduler, "_skip_gap")
+    stop = asyncio.Event()
+
+    running = asyncio.ensure_future(brief.run(simple.broker, stop))
+    await until(lambda: skips, within=20)
+    stop.set()
+    await running
+    simple.invoke = lambda *_: None
+    await Desk(simple.store).replay(Query(states=[State.DEAD]))
+    await simple.consume(brief, until=lambda: len(simple.effects()) + stale(simple) == 3)
+
+    assert numbers(simple.effects(), "ann") == [1, 2, 3]
 
 
 async def test_a_gap_is_skipped_when_the_stored_versions_fill_whole_pages(simple, monkeypatch):

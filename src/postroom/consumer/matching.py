@@ -102,12 +102,12 @@ class Matcher:
 
     def _match_untyped(self, message: Message) -> Match | None:
         on_topic = self._by_topic.get(message.topic.removeprefix(self.prefix), [])
-        if len(on_topic) == 1:
-            return Match(on_topic[0], "only_handler")
+        only = on_topic[0] if len(on_topic) == 1 else None
         for name in envelope_types(message):
-            if registration := self._named(name, message):
+            registration = self._named(name, message)
+            if registration and (only is None or self._is_on_topic(registration, message)):
                 return Match(registration, "envelope")
-        return None
+        return None if only is None else Match(only, "only_handler")
 
     def _match_origin(self, message: Message) -> Match | None:
         """Keep the handler that the message would have had if its sender had given no type."""

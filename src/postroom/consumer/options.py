@@ -23,7 +23,7 @@ from postroom.consumer.middleware import as_middleware
 from postroom.consumer.rate_limit import RateLimit
 from postroom.consumer.result import Action
 from postroom.consumer.topics import subscribed_topics
-from postroom.consumer.versions import IgnoreStale, ParkGaps
+from postroom.consumer.versions import IgnoreStale, ParkGaps, require_one_key_field
 from postroom.errors import SettingsError, Undecodable
 from postroom.events import Observer
 from postroom.ids import Ids, Rule, native, own
@@ -295,6 +295,8 @@ class ConsumerOptions:
                 "their module"
             )
         self._check_store()
+        if self.versions is not None and self.key_from is None:
+            require_one_key_field(self.name, self.handlers.registrations)
         if self.savepoint_commits and not any(self.handlers.transactional()):
             raise SettingsError(
                 f"consumer {self.name}: savepoint_commits has no effect, because all its handlers "

@@ -8,6 +8,8 @@ from typing import Any
 
 from postroom.chain import DESTINATION
 from postroom.codecs.decoding import decode_event
+from postroom.codecs.serializers import field_value
+from postroom.errors import Undecodable
 from postroom.message import FIELDS, Codec, Message, MessageType, _TimedHeaders
 
 Handler = Callable[[Any, Any], Any]
@@ -55,7 +57,26 @@ class Registration:
             return private_copy(message)
         if self.codec is not None:
             message = without_internal_headers(message)
-        return decode_event(message, self.into, max_bytes, exact=self.exact)
+        event: object = decode_event(message, self.into, max_bytes, exact=self.exact)
+        if (declared := self.declared) is not None:
+            # Without its key or version, the message would be handled out of order.
+            for name, known in (declared.key, message.key), (declared.version, message.version):
+                if name is not None and known is None:
+                    declared_value(event, name)
+        return event
+
+
+def declared_value(event: object, name: str) -> object:
+    """Return the field that `@message` names; None if it is omitted. Raises Undecodable."""
+    try:
+        return field_value(event, name)
+    except Exception as error:  # a property may raise anything
+        if isinstance(error, KeyError) and isinstance(event, dict):
+            return None
+        raise Undecodable(
+            f"the field {name!r} of {type(event).__qualname__} cannot be read "
+            f"({type(error).__name__}); correct the class or its @message"
+        ) from error
 
 
 def private_copy(message: Message) -> Message:

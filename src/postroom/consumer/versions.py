@@ -5,7 +5,7 @@ Reprocessing resets a key's version only if it includes the newest message.
 """
 
 import re
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from dataclasses import dataclass
 from datetime import datetime, timedelta
 from typing import NamedTuple
@@ -17,7 +17,8 @@ from postroom._internal.durations import convert_durations
 from postroom._printable import printable
 from postroom.abilities.reserved_rows import AWAITS_VERSION
 from postroom.connections.transaction import JoinedTransaction
-from postroom.consumer.registration import DEFAULT_VERSION
+from postroom.consumer.registration import DEFAULT_VERSION, Registration
+from postroom.errors import SettingsError
 from postroom.message import Message
 from postroom.outcome import Retry
 from postroom.store import Writer
@@ -61,6 +62,23 @@ class ParkGaps:
         check_span("patience", self.patience, least=timedelta(milliseconds=1))
         if self.most < 1:
             raise ValueError("most must be at least 1")
+
+
+def require_one_key_field(consumer: str, handlers: Iterable[Registration]) -> None:
+    """Refuse classes with different key fields: order 7 and customer 7 would share one version."""
+    classes = {
+        entry.declared.key: entry.declared.name
+        for entry in handlers
+        if entry.declared is not None and entry.declared.key is not None
+    }
+    if len(classes) > 1:
+        fields = " and ".join(f"{key!r} in {name}" for key, name in classes.items())
+        raise SettingsError(
+            f"consumer {consumer}: `versions` keeps one version for each key, but its classes have "
+            f"the key fields {fields}, whose equal values would make each other stale; give each "
+            "kind of key its own consumer, or, if equal values mean the same thing, set "
+            "key_from=lambda delivery: delivery.message.key"
+        )
 
 
 class GapWait(NamedTuple):

@@ -36,7 +36,6 @@ _LEVELS: Mapping[type[events.Event], int] = {
     events.Dropped: _WARNING,
     events.Suspected: _WARNING,
     events.SettleRefused: _WARNING,
-    events.LaneMismatch: _ERROR,
     events.Paused: _WARNING,
     events.Resumed: _INFO,
     events.StoreLost: _WARNING,

@@ -252,13 +252,10 @@ class Dispatcher(RouteWorker):
             now=self.sweeper.now(),
             park=self.route.on_dead == "park",
         )
-        for entry, expected in todo.misplaced:
-            self.observers.emit(events.LaneMismatch(entry=entry, expected=expected))
         held = await self.hold(tuple(batch.lanes.values()), todo.hold)
         # A message that may have broken the connection runs in isolation, so that it neither fails
-        # other messages nor is blamed for them. A key that is spread over two lanes stays in order
-        # only if rounds run one at a time.
-        isolated = bool(todo.misplaced) or self._suspects.remember(batch.entries)
+        # other messages nor is blamed for them.
+        isolated = self._suspects.remember(batch.entries)
         done += Step(read=len(batch.entries), held=held)
         return _Round(self._in_flight.without(batch, todo.hold), todo, done, isolated)
 

@@ -23,9 +23,7 @@ class Plan:
     hold: list[Entry] = field(default_factory=list)
     """Rows to hold behind an earlier message of their key."""
     give_up: list[Settled] = field(default_factory=list)
-    """Expired or unreadable rows, which become dead without being published."""
-    misplaced: list[tuple[Entry, int]] = field(default_factory=list)
-    """Rows in the wrong lane for their key, each with the correct lane."""
+    """Expired, unreadable or misplaced rows, which become dead without being published."""
 
 
 def plan(entries: Sequence[Entry], *, suspects: Container[int], now: datetime, park: bool) -> Plan:
@@ -38,9 +36,11 @@ def plan(entries: Sequence[Entry], *, suspects: Container[int], now: datetime, p
     stopped: set[str] = set()
     for entry in entries:
         message = entry.message
-        if message.key is not None and (expected := lane_of(message.key, "")) != entry.lane:
-            result.misplaced.append((entry, expected))
-        if entry.behind or (message.key in stopped and entry.seq not in suspects):
+        if (misplaced := _wrong_lane(entry)) is not None:
+            # Before holding it: only the rows of its own lane would release it.
+            refused = Dead(error=misplaced, blocks=park, attempted=False)
+            result.give_up.append(Settled(entry=entry, outcome=refused))
+        elif entry.behind or (message.key in stopped and entry.seq not in suspects):
             result.hold.append(entry)
         elif message.key in stopped:
             continue
@@ -61,6 +61,17 @@ def plan(entries: Sequence[Entry], *, suspects: Container[int], now: datetime, p
             stopped.add(message.key)
     result.alone = _not_behind(result.send, result.alone)
     return result
+
+
+def _wrong_lane(entry: Entry) -> str | None:
+    """Return the error of a row whose key may have another owner, which would reorder it."""
+    key = entry.message.key
+    if key is None or entry.unreadable is not None or (lane := lane_of(key, "")) == entry.lane:
+        return None
+    return (
+        f"its writer put it in lane {entry.lane}, but its key belongs in lane {lane}; correct the "
+        f"writer, set the row's column `lane` to {lane}, and replay it"
+    )
 
 
 def _not_behind(send: Sequence[Entry], alone: Sequence[Entry]) -> list[Entry]:

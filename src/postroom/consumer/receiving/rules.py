@@ -1,7 +1,7 @@
 """Find a message's id, type, key and version; only a codec does I/O.
 
 The consumer's rule comes first, then the message's own field, then what the handler's class
-declares.
+declares. Only another producer's key gives way to the one that the class declares.
 """
 
 from collections.abc import Callable
@@ -18,13 +18,18 @@ from postroom.codecs.decoding import TEXT_FIELDS, Body
 from postroom.codecs.envelope import flaw
 from postroom.codecs.foreign import envelope_types
 from postroom.codecs.keys import is_spelling_of, key_text
-from postroom.codecs.serializers import codec_of, field_value, has_default_value, wire_name
+from postroom.codecs.serializers import codec_of, has_default_value, wire_name
 from postroom.consumer.attempts.rule_counts import RuleCounts, rule_title
 from postroom.consumer.derived import payload_limit
 from postroom.consumer.options import ConsumerOptions
 from postroom.consumer.receiving.codec_choice import body_codec, key_codecs
 from postroom.consumer.receiving.identity import INT64_LIMIT, IdentifiedDelivery, UnidentifiedError
-from postroom.consumer.registration import DEFAULT_VERSION, Registration, without_internal_headers
+from postroom.consumer.registration import (
+    DEFAULT_VERSION,
+    Registration,
+    declared_value,
+    without_internal_headers,
+)
 from postroom.errors import CodecUnavailable, UnknownType
 from postroom.ids import FieldRule, Rule, every_delivery, native, own, position
 from postroom.message import (
@@ -65,6 +70,14 @@ class Rules:
         self._warn = warn
         self._warnings = BoundedCache[str, None]()
         """The reported problems; an evicted one is reported again."""
+        self._keeps_put_ids = options.ids in (own, native)
+        is_foreign = self._has_source or options.type_from or options.ids is not own
+        # A handler without a declared key shares only the producer's key with the others.
+        self._prefers_declared_keys = (
+            bool(is_foreign)
+            and options.key_from is None
+            and all(entry.declared and entry.declared.key for entry in self._handlers.registrations)
+        )
         self._compared: dict[str, int] = {}
         self._broker_keys = BoundedCache[str, str]()
         """By the consumer's key: its last key in the broker. An eviction can miss a warning."""
@@ -215,15 +228,21 @@ class Rules:
             message = as_sensitive(message)
         has_rule = self._options.key_from is not None
         is_compared = not has_rule and self._compared.get(declared.name, 0) < _KEY_SAMPLE
-        needs_key = declared.key is not None and (message.key is None or is_compared)
+        # `put` may override the declared key, and a producer's version counts per its own key.
+        is_replaced = (
+            self._prefers_declared_keys
+            and message.version is None
+            and not (self._keeps_put_ids and made_at(message.id))
+        )
+        needs_key = declared.key is not None and (message.key is None or is_compared or is_replaced)
         if not needs_key and (declared.version is None or message.version is not None):
             return message
         key, version, is_default = self._declared_values(message, registration, declared)
-        if key is not None and message.key is not None and not has_rule:
+        if key is not None and message.key is not None and not (has_rule or is_replaced):
             self._compare_keys(message, key, declared)
             if key != message.key:
                 version = None  # it counts per declared key, so another key's would look stale
-        key = key if message.key is None else message.key
+        key = (key or message.key) if is_replaced or message.key is None else message.key
         version = version if message.version is None else message.version
         if (key, version) == (message.key, message.version):
             return message
@@ -253,13 +272,13 @@ class Rules:
         is_default = False
         try:
             event = registration.decode(message, self._max_bytes)
+            key = _field_text(event, declared.key, message.key)
+            version = _field_text(event, declared.version)
         except CodecUnavailable:
             raise
         except Exception:  # the attempt reports it, and `park` and `erase` still need the key
             key, version = (self._raw_field(message, registration.into, name) for name in names)
         else:
-            key = self._field(event, declared.key, message.key)
-            version = self._field(event, declared.version)
             if message.version is None and self._options.versions is not None:
                 is_default = self._is_omitted(message, event, declared.version)
         return key or None, _version(version), is_default
@@ -270,18 +289,6 @@ class Rules:
         if name is None or codec_of(cls) is not None or not has_default_value(event, name):
             return False
         return self._raw_field(message, cls, name) is None
-
-    def _field(self, event: object, name: str | None, key: str | None = None) -> str | None:
-        if name is None:
-            return None
-        try:
-            value = field_value(event, name)
-        except Exception:  # a property may raise anything
-            problem = f"the field {name!r} of {type(event).__qualname__} cannot be read"
-            self.warn(f"{problem}, so its messages may lose their order", "correct its @message")
-            return None
-        text = key_text(value, "field")
-        return key if key and text and is_spelling_of(key, value) else text
 
     def _raw_field(self, message: Message, cls: Any, name: str | None) -> str | None:
         body = Body(message, self._max_bytes)
@@ -342,6 +349,14 @@ def as_sensitive(message: Message) -> Message:
     """Return the message with the mark, and without headers that repeat its payload."""
     headers = {} if message.content_type == TEXT_FIELDS else message.headers
     return message.with_headers({**headers, SENSITIVE: "true"})
+
+
+def _field_text(event: object, name: str | None, key: str | None = None) -> str | None:
+    if name is None:
+        return None
+    value = declared_value(event, name)
+    text = key_text(value, "field")
+    return key if key and text and is_spelling_of(key, value) else text
 
 
 def _read(option: str, rule: Rule, delivery: Delivery, body: Body) -> object:

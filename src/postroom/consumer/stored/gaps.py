@@ -132,4 +132,7 @@ class GapScheduler:
 
 def _version(entry: Entry) -> float:
     version = entry.message.version
-    return math.inf if version is None else version
+    if version is not None:
+        return version
+    # A dead letter whose version could not be read may be the missing one.
+    return -math.inf if entry.state is State.DEAD else math.inf

@@ -339,8 +339,6 @@ class InboxWorker(RouteWorker):
         for row, settled in zip(given_up, todo.give_up, strict=True):
             self._ahead.add_finished(row, settled.outcome)
             self._settle_now()
-        for entry, expected in todo.misplaced:
-            self.observers.emit(events.LaneMismatch(entry=entry, expected=expected))
         if entries and not self._unread.is_caught_up:
             self.sweeper.soon()
         return todo.hold
