@@ -441,20 +441,6 @@ def test_a_deferred_run_gets_its_time_in_the_schedules_zone(app):
     assert days == [31]
 
 
-@pytest.mark.parametrize("transaction", [True, False])
-async def test_a_second_session_beside_a_transaction_gets_a_warning(app, caplog, transaction):
-    @app.task(name=f"report-{transaction}", transaction=transaction)
-    def report():
-        with app.begin():
-            pass
-
-    with app.begin() as session:
-        report.defer(session)
-    await run_all(app)
-
-    assert ("opens a second session" in caplog.text) is transaction
-
-
 def test_a_requested_retry_records_its_cause():
     error = RetryAfter(1)
     error.__cause__ = ConnectionError("refused")

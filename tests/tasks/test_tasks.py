@@ -353,7 +353,7 @@ async def test_a_last_attempt_runs_its_hook_only_if_it_has_not_committed(app, ho
         if how == "error after the commit":
             sa.event.listen(context.connection, "after_transaction_end", fail_at_the_end)
         else:
-            getattr(context.connection, how)()
+            context.connection.execute(sa.text(how))
 
     def fail_at_the_end(_session, transaction):
         if transaction.parent is None:

@@ -12,7 +12,7 @@ from sqlalchemy import NullPool, create_engine, event, text
 
 from postroom import Postroom, RetryPolicy
 from postroom.codecs import encode
-from postroom.connections import sqlite3_transactions
+from postroom.connections import separate_commits, sqlite3_transactions
 from postroom.consumer import ParkGaps
 from postroom.errors import SettingsError, UnknownType
 from postroom.integrations.celery import CeleryOutbox
@@ -134,7 +134,7 @@ def test_writes_that_only_look_idempotent_repeat(app, tmp_path, statement):
 
     @app.consumer("billing").on(OrderPlaced)
     def bill(_order):
-        with other.begin() as connection:
+        with separate_commits(), other.begin() as connection:
             connection.execute(text("create table if not exists log (id integer primary key, n)"))
             connection.execute(text("insert into log values (1, 0) on conflict do nothing"))
             connection.execute(text(statement))
@@ -142,6 +142,16 @@ def test_writes_that_only_look_idempotent_repeat(app, tmp_path, statement):
     assert [line for line, _ in findings(app.consumers[0])] == [
         "connection.execute(text(statement))"
     ]
+
+
+@on_sqlite
+def test_a_session_that_joins_the_handler_passes(app):
+    @app.consumer("billing").on(OrderPlaced)
+    def bill(_order):
+        with app.begin() as session:
+            session.add(Order(uuid4().hex))
+
+    check_handler(app.consumers[0], OrderPlaced("1"))
 
 
 @on_sqlite
@@ -153,7 +163,7 @@ def test_a_write_on_another_connection_repeats(app, tmp_path, isolation):
 
     @app.consumer("billing").on(OrderPlaced)
     def bill(_order):
-        with other.connect() as connection:
+        with separate_commits(), other.connect() as connection:
             connection.execute(text("create table if not exists log (line)"))
             connection.execute(text("insert into log values (1)"))
             if isolation != "AUTOCOMMIT":

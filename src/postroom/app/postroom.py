@@ -256,8 +256,8 @@ class Postroom(DeclaresTasks):
 
         - The block opens and closes a session, unless you pass one or the application has a scoped
           session.
-        - Inside another such block, or in a handler with the option, the end of the block acts like
-          the session's `commit()` there, and an exception like its `rollback()`.
+        - Inside another such block, the end of the block acts like the session's `commit()` there,
+          and an exception like its `rollback()`.
         - The session is flushed when the block begins. A `rollback()` in the block keeps the
           earlier work and puts.
         - A `rollback()` or `close()` after a put discards that put, but not the `commit()` before

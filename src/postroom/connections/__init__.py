@@ -29,6 +29,7 @@ if TYPE_CHECKING:
     from postroom.connections.mysql_pool import mysql_transactions
     from postroom.connections.psycopg import psycopg_transactions
     from postroom.connections.psycopg2 import psycopg2_transactions
+    from postroom.connections.second_transactions import separate_commits
     from postroom.connections.sqlite import sqlite3_transactions
 else:
     __getattr__, __dir__ = lazy_exports(
@@ -42,6 +43,7 @@ else:
             "persistently_async": "conflicts",
             "psycopg2_transactions": "psycopg2",
             "psycopg_transactions": "psycopg",
+            "separate_commits": "second_transactions",
             "sqlite3_transactions": "sqlite",
         },
     )
@@ -59,6 +61,7 @@ __all__ = [
     "psycopg_transactions",
     "run",
     "run_async",
+    "separate_commits",
     "sqlite3_transactions",
 ]
 

@@ -1,7 +1,8 @@
 """Run statements and open transactions on asyncpg connections, pooled or not.
 
 After each transaction, the pool resets the connection's settings, advisory locks, LISTEN and
-cursors. Temporary tables and SET ROLE survive the reset.
+cursors. Temporary tables and SET ROLE would survive the reset, so a handler's connection is then
+closed.
 """
 
 from __future__ import annotations
@@ -15,6 +16,7 @@ from typing import TYPE_CHECKING, Any, Protocol
 from postroom.connections.outages import FAILED, FailedTransaction
 from postroom.connections.paramstyle import bind
 from postroom.connections.protocols import AsyncpgConnection
+from postroom.connections.session_state import take_change, watch_roles
 from postroom.connections.sqlite import CLOSED
 from postroom.errors import NoTransaction, SettingsError, StoreUnavailable
 from postroom.statement import Statement
@@ -177,6 +179,7 @@ class PooledTransaction:
             await _released(self._pool, connection)
             raise
         self._bare = _bare(connection)
+        watch_roles(self._bare)
         _CHECKED.add(id(self._bare))
         return connection
 
@@ -189,6 +192,8 @@ class PooledTransaction:
             else:
                 await self._roll_back(error)
         finally:
+            if take_change(self._bare):
+                self._bare.terminate()
             await _released(self._pool, self._connection)
 
     async def _commit(self) -> None:

@@ -195,6 +195,12 @@ def current_check() -> AwaitCheck | None:
     return _current.get()
 
 
+def is_in_handler() -> bool:
+    """Return False in `begin` and its listeners, which set up each transaction anew."""
+    run = current_check()
+    return run is not None and not isinstance(run, HookAwaitCheck)
+
+
 def check_of_context(context: Context) -> AwaitCheck | None:
     """Return `current_check` for a thread that runs in this context."""
     return context.get(_current)

@@ -16,6 +16,7 @@ from postroom.connections import mysql, mysql_errors, psycopg, psycopg2
 from postroom.connections.at_once import at_once
 from postroom.connections.call_scope import with_call_scope
 from postroom.connections.detect import unwrapped
+from postroom.connections.django_databases import other_databases_joined
 from postroom.connections.django_scope import (
     NothingUncommitted,
     call_sessions,
@@ -228,7 +229,7 @@ def django_transactions(using: str = "default") -> Callable[[], AbstractContextM
         _require_native_thread()
         connection = django_db().connections[using]
         if connection.in_atomic_block:
-            with savepoint(connection), NothingUncommitted(used_connections()):
+            with savepoint(connection), NothingUncommitted(used_connections()), _others(connection):
                 yield connection
             return
         used = recycle_connections()
@@ -239,12 +240,18 @@ def django_transactions(using: str = "default") -> Callable[[], AbstractContextM
                 else nullcontext(),
                 _transaction(connection),
                 NothingUncommitted(used),
+                _others(connection),
             ):
                 yield connection
         finally:
             recycle_connections(after_handler=True)
 
     return with_call_scope(begin, call_sessions)
+
+
+def _others(connection: Any) -> AbstractContextManager[None]:
+    has_others = len(django_db().connections.settings) > 1
+    return other_databases_joined(connection, require) if has_others else nullcontext()
 
 
 @contextmanager

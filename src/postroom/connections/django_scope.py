@@ -11,6 +11,7 @@ from postroom.connections import psycopg
 from postroom.connections.call_scope import CallScope, CallSessions, note_own_connection
 from postroom.connections.detect import unwrapped
 from postroom.connections.django_reuse import SessionReuse, may_reuse
+from postroom.connections.django_state import discard_state, watch
 from postroom.connections.idle import after_backlog, thread_connections
 from postroom.process.replacement import owns_process
 
@@ -38,6 +39,7 @@ def django_db() -> Any:
     from django.db.backends.signals import connection_created
 
     connection_created.connect(note_own_connection)
+    connection_created.connect(watch)
     return django.db
 
 
@@ -227,11 +229,14 @@ def recycle_connections(*, after_handler: bool = False) -> list[Any]:
         _thread.owned = None if is_main else _ThreadConnections()
     owned = _thread.owned
     used = used_connections()
-    for connection in used:
+    for connection in list(used):
+        watch(connection)
         if connection.in_atomic_block:
             continue
         if after_handler and owned is not None and owns_process() and may_reuse(connection):
             owned.keep_session(connection)
+        if after_handler and discard_state(django_db().connections, connection):
+            used.remove(connection)
         connection.queries_log.clear()
         with suppress(django_db().Error):  # must not turn a commit into a failure
             connection.close_if_unusable_or_obsolete()

@@ -20,6 +20,7 @@ from postroom.connections.idle import PoolKind, handler_pools
 from postroom.connections.mysql_errors import LOST
 from postroom.connections.outages import mysql_number, wrong_server
 from postroom.connections.protocols import AsyncMysqlConnection, MysqlConnection
+from postroom.connections.session_state import take_change, watch_queries
 from postroom.errors import NoTransaction, SettingsError, StoreUnavailable
 
 _EXAMPLE = "a function that opens a connection, such as `lambda: pymysql.connect(...)`"
@@ -82,7 +83,7 @@ class MysqlTransactions[B]:
                     reusable = True
             raise
         finally:
-            if reusable:
+            if not take_change(driver) and reusable:
                 self._idle.append(_Idle(connection, os.getpid(), loop))
             else:
                 _close(connection)
@@ -118,6 +119,7 @@ class MysqlTransactions[B]:
             raise SettingsError(
                 f"mysql_transactions got a {type(connection).__name__}; pass {_EXAMPLE}"
             )
+        watch_queries(unwrapped(connection))
         return await _begin(connection)
 
 

@@ -133,19 +133,25 @@ def psycopg_transactions(pool: Any) -> Callable[[], Any]:
 
 @contextmanager
 def _transaction(pool: Any, checkout: AbstractContextManager[Any]) -> Iterator[Any]:
+    from postroom.connections.session_state import take_change, watching_cursors
+
     connection: Any = None
     if getattr(pool, "closed", False) is True:
         # Opens a pool that was never opened; a closed pool raises PoolClosed.
         pool.open()
     try:
-        with checkout as connection, connection.transaction():
+        with checkout as connection:
             try:
-                yield connection
-                require(connection)
-            except NoTransaction as error:
-                if connection.broken:
-                    raise StoreUnavailable(_LOST) from error
-                raise
+                with (
+                    connection.transaction(),
+                    _noticing_loss(connection),
+                    watching_cursors(connection),
+                ):
+                    yield connection
+                    require(connection)
+            finally:
+                if take_change(connection):
+                    connection.pgconn.finish()  # `close` may only return it to the pool
     finally:
         if connection is not None and connection.broken and hasattr(pool, "check"):
             pool.check()
@@ -155,21 +161,34 @@ def _transaction(pool: Any, checkout: AbstractContextManager[Any]) -> Iterator[A
 async def _transaction_async(
     pool: Any, checkout: AbstractAsyncContextManager[Any]
 ) -> AsyncIterator[Any]:
+    from postroom.connections.session_state import take_change, watching_cursors
+
     connection: Any = None
     if getattr(pool, "closed", False) is True:
         await pool.open()
     try:
-        async with checkout as connection, connection.transaction():
+        async with checkout as connection:
             try:
-                yield connection
-                await require_async(connection)
-            except NoTransaction as error:
-                if connection.broken:
-                    raise StoreUnavailable(_LOST) from error
-                raise
+                async with connection.transaction():
+                    with _noticing_loss(connection), watching_cursors(connection):
+                        yield connection
+                        await require_async(connection)
+            finally:
+                if take_change(connection):
+                    connection.pgconn.finish()
     finally:
         if connection is not None and connection.broken and hasattr(pool, "check"):
             await pool.check()
+
+
+@contextmanager
+def _noticing_loss(connection: Any) -> Iterator[None]:
+    try:
+        yield
+    except NoTransaction as error:
+        if connection.broken:
+            raise StoreUnavailable(_LOST) from error
+        raise
 
 
 def _sync_pipeline(connection: PsycopgConnection) -> None:

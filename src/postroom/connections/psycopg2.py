@@ -76,12 +76,15 @@ def psycopg2_transactions(pool: Psycopg2Pool) -> Callable[[], AbstractContextMan
     connection to the pool. An exhausted pool raises immediately, so give it at least as many
     connections as the consumer's `concurrency`.
     """
+    from psycopg2.extensions import cursor as cursor_class
+
+    from postroom.connections.session_state import take_change, watching_cursors
 
     @contextmanager
     def begin() -> Iterator[Any]:
         connection = pool.getconn()
         try:
-            with connection:
+            with connection, watching_cursors(connection, cursor_class):
                 # Begin now; psycopg2 would wait for the first statement.
                 with connection.cursor() as cursor:
                     cursor.execute("select 1")
@@ -92,6 +95,8 @@ def psycopg2_transactions(pool: Psycopg2Pool) -> Callable[[], AbstractContextMan
                 connection.close()  # it would stay on the old primary
             raise
         finally:
+            if take_change(connection):
+                connection.close()  # the pool replaces it
             pool.putconn(connection)
 
     return begin

@@ -1,10 +1,89 @@
 """Tell a handler's transaction from a second one that it has opened."""
 
-from collections.abc import Iterator
+import sys
+from collections.abc import Awaitable, Callable, Iterator
+from contextlib import contextmanager, nullcontext
+from contextvars import ContextVar
+from importlib import import_module
 from typing import Any
 
 from postroom._derived_ids import connections_in_use
 from postroom.connections.await_check import current_check, is_sqlalchemy
+from postroom.connections.detect import client_name
+
+_LISTENERS = ("postroom.connections.second_sessions", "postroom.connections.sqlalchemy_state")
+_running = ContextVar["RunningHandler | None"]("postroom_running_handler", default=None)
+
+
+class RunningHandler:
+    """Surrounds a handler that has a transaction; `second_sessions` has the rules."""
+
+    __slots__ = ("_token", "after_commit", "connection", "is_running", "runner", "shared")
+
+    def __init__(
+        self, connection: Any, runner: object, after_commit: list[Callable[[], Awaitable[None]]]
+    ) -> None:
+        """`after_commit` collects the listeners of the sessions that join."""
+        self.connection = connection
+        self.runner = runner
+        self.after_commit = after_commit
+        self.is_running = True
+        self.shared: dict[object, Any] = {}
+        """By each of the handler's connections that a session has joined."""
+
+    def __enter__(self) -> None:
+        """Start watching."""
+        self._token = _running.set(self)
+
+    def __exit__(self, kind: type[BaseException] | None, *_: object) -> None:
+        """Raise if a session that has joined has left work behind, or has undone another's."""
+        self.is_running = False
+        self.connection = self.runner = None
+        _running.reset(self._token)
+        if self.shared:
+            problems = [shared.end() for shared in self.shared.values()]
+            self.shared.clear()
+            if kind is None and any(problems):
+                raise RuntimeError(next(filter(None, problems)))
+
+
+def watch_sqlalchemy() -> None:
+    """Add the listeners for handlers' connections, once the application has imported SQLAlchemy."""
+    if _LISTENERS[-1] not in sys.modules and "sqlalchemy.engine" in sys.modules:
+        for name in _LISTENERS:
+            import_module(name)
+
+
+def running_handler() -> RunningHandler | None:
+    """Return the handler whose transaction the caller's writes must be part of."""
+    handler = _running.get()
+    return handler if handler is not None and handler.is_running else None
+
+
+@contextmanager
+def separate_commits() -> Iterator[None]:
+    """Let the block commit apart from the handler's transaction, as for an audit row.
+
+        with separate_commits(), Sessions.begin() as session:
+            session.add(Attempt(order_id=order.id))
+
+    The write stays if the handler fails, and each retry repeats it. A SQLAlchemy session that first
+    connects in the block gets its own connection, and so do Django's queries. Use a plain `with`,
+    also in async code. Outside a handler with a transaction, the block has no effect.
+    """
+    handler = running_handler()
+    connections: Any = nullcontext()
+    cls: type = type(handler and handler.connection)
+    if client_name(cls) == "django":
+        from postroom.connections.django_databases import new_connections
+
+        connections = new_connections()
+    token = _running.set(None)
+    try:
+        with connections:
+            yield
+    finally:
+        _running.reset(token)
 
 
 def is_second_transaction(connection: Any) -> bool:

@@ -20,7 +20,7 @@ from collections.abc import AsyncIterator, Callable, Iterator
 from contextlib import ExitStack, asynccontextmanager, contextmanager, suppress
 from functools import partial
 from typing import Any
-from weakref import WeakKeyDictionary
+from weakref import WeakKeyDictionary, WeakSet
 
 from sqlalchemy import Connection, Engine, event
 from sqlalchemy.orm import InstanceState, Session, SessionTransaction, SessionTransactionOrigin
@@ -53,6 +53,8 @@ _DURING_BLOCK = {
 }
 _values = WeakKeyDictionary[SessionTransaction, Values]()
 """By the real transaction."""
+only_reading = WeakSet[Connection]()
+"""The connections on which a session has sent only queries since its savepoint."""
 
 
 class SessionCommits:
@@ -66,7 +68,7 @@ class SessionCommits:
         self._session = session
         self._outer = outer
         self._ended = ended
-        self._run: Callable[..., Any] = greenlet_spawn if awaited else _call
+        self._run: Callable[..., Any] = greenlet_spawn if awaited else call_at_once
         self._before = {name: getattr(session, name) for name in _DURING_BLOCK}
         self._undo: ExitStack | None = None
         self._puts: SavepointPuts | None = None
@@ -223,7 +225,8 @@ class SessionCommits:
         return _join(self._outer, self._ended, inner, bind, options)
 
 
-async def _call(function: Callable[[], None]) -> None:
+async def call_at_once(function: Callable[[], None]) -> None:
+    """Stand in for `greenlet_spawn` with a sync session."""
     function()
 
 
@@ -312,7 +315,16 @@ def _join(
             # The session would begin a real transaction, and commit it apart from the rest.
             raise NoTransaction(ended)
         begin_on_sqlite(connection)  # or the release of the savepoint would commit
-        savepoint_connections.add(connection)
+        if connection not in savepoint_connections:
+            savepoint_connections.add(connection)
+            event.listen(connection, "before_cursor_execute", _note_statement, named=True)
         bind, options = connection, None
+        SessionTransaction._connection_for_bind(inner, bind, options)
+        only_reading.add(connection)
     joined: Connection = SessionTransaction._connection_for_bind(inner, bind, options)
     return joined
+
+
+def _note_statement(*, conn: Connection, statement: str, **_: object) -> None:
+    if statement.lstrip()[:6].lower() != "select":
+        only_reading.discard(conn)

@@ -6,7 +6,7 @@ A session opens one connection for each engine that it uses, and commits them on
 import re
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
-from functools import cache
+from functools import cache, partial
 from operator import itemgetter
 from typing import Any
 from weakref import WeakKeyDictionary, WeakSet
@@ -347,6 +347,16 @@ def refuse_commit(target: Any, reason: str) -> None:
         event.listen(target, "after_transaction_end", end)
         # During a commit it is too late for `before_commit`, but its flush may still connect.
         event.listen(target, "after_begin" if _is_committing(target) else "before_commit", check)
+
+
+def wrap_connect(wrapper: Callable[[Callable[[Engine], Connection], Engine], Connection]) -> None:
+    """Pass each `connect` of every engine through the wrapper.
+
+    An `engine_connect` listener would slow down each statement, and a `checkout` listener cannot be
+    added to a pool that other threads are using.
+    """
+    engines: Any = Engine
+    engines._connection_cls = staticmethod(partial(wrapper, engines._connection_cls))  # noqa: SLF001
 
 
 def sync_target(target: Any) -> Any:

@@ -8,9 +8,11 @@ import weakref
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass
+from functools import partial
 from os import PathLike
 from typing import Any, Literal
 
+from postroom.connections.await_check import is_in_handler
 from postroom.connections.detect import unwrapped
 from postroom.connections.protocols import SqliteConnection
 from postroom.errors import NoTransaction
@@ -152,12 +154,26 @@ class WriterQueue:
 class _Connection(sqlite3.Connection):
     """Lets a consumer replace `commit` and `rollback`, also for `with connection:`."""
 
+    def __init__(self, *arguments: Any, **options: Any) -> None:
+        super().__init__(*arguments, **options)
+        self.changes: list[int] = []
+        """Not empty once a handler has changed a pragma, or made something temporary."""
+        self.set_authorizer(partial(_note_change, self.changes))
+
     def __exit__(self, kind: type[BaseException] | None, *_: object) -> Literal[False]:
         if kind is None:
             self.commit()
         else:
             self.rollback()
         return False
+
+
+def _note_change(changes: list[int], action: int, *details: str | None) -> int:
+    """SQLite calls this only when it compiles a statement."""
+    is_setting = action == sqlite3.SQLITE_PRAGMA and details[1] is not None
+    if (is_setting or action == sqlite3.SQLITE_ATTACH or details[2] == "temp") and is_in_handler():
+        changes.append(action)
+    return sqlite3.SQLITE_OK
 
 
 class SqliteTransactions(Forkable):
@@ -203,7 +219,7 @@ class SqliteTransactions(Forkable):
                 healthy = pooled.ours and _rolled_back(connection) and not failed
                 raise
         finally:
-            if healthy:
+            if healthy and not (getattr(connection, "changes", None) and pooled.has_file()):
                 self._idle.append(pooled)
             else:
                 pooled.close()

@@ -186,10 +186,8 @@ class ConsumerOptions:
     receivers drop them if the handler runs again after a failover or restore. By default, the puts
     that commit with the inbox row get such ids; with True, all others do too."""
     savepoint_commits: bool = False
-    """Let handlers call code that commits: `commit()` and `rollback()` of their SQLAlchemy session
-    end only a savepoint, and everything commits once, with the inbox row. The consumer refuses to
-    start if `begin` yields a connection, if the session has `twophase=True`, or if no handler has a
-    transaction. `DjangoConsumer` refuses the option, because `atomic()` is already a savepoint."""
+    """Start every run of a handler with a savepoint. A handler's `commit()` and `rollback()` end
+    only a savepoint in any case; with this option, no run is repeated after its first rollback."""
 
     def __post_init__(self) -> None:
         """Reject invalid options and combinations."""
@@ -297,11 +295,6 @@ class ConsumerOptions:
         self._check_store()
         if self.versions is not None and self.key_from is None:
             require_one_key_field(self.name, self.handlers.registrations)
-        if self.savepoint_commits and not any(self.handlers.transactional()):
-            raise SettingsError(
-                f"consumer {self.name}: savepoint_commits has no effect, because all its handlers "
-                "have transaction=False; leave out one of the two"
-            )
         for task in self.handlers.tasks.values():
             task.check()
         routes = self.routes or Routes()

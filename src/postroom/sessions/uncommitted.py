@@ -38,11 +38,6 @@ _UNCOMMITTED = (
     "transaction=False, call commit() or rollback() where you made them; in a transaction, write "
     "only on `context.connection`, or Flask's `db.session` outside a nested application context"
 )
-_SECOND_SESSION = (
-    "its handler has a transaction and opens a second session, whose commits a retry repeats, and "
-    "which can wait for a pool that the handlers have exhausted"
-)
-_SECOND_FIX = "use `context.connection`, or declare it with transaction=False"
 _UNKNOWN = (
     "its handler left a transaction open, which was rolled back, and the database does not show "
     "whether it had written anything"
@@ -141,11 +136,8 @@ class UsedSessions:
 
     def add(self, session: Session) -> None:
         """Record that the running task or thread uses the session."""
-        own = self._transactional
-        if session is own and session in _used_outside:
+        if session is self._transactional and session in _used_outside:
             return  # its transaction began before this block, and Postroom ends it
-        if own is not None and own is not session and own.bind and own.bind is session.bind:
-            warn_once(type_title(type_of_cause() or "a batch"), _SECOND_SESSION, _SECOND_FIX)
         worker = current_worker(self._handler)
         self._last_users[session] = _Use(
             worker, threading.get_ident(), _thread.busy, type_of_cause()

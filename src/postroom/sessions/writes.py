@@ -65,6 +65,8 @@ class Writes:
             return self._from_row_counts()
 
     def _ask(self, connection: Connection) -> set[str] | None:
+        if (has_written := getattr(connection, "has_written", None)) is not None:
+            return {WRITES} if has_written else set()  # the server would show the handler's too
         # The driver's cursor hides these queries from the application's listeners.
         with closing(connection.connection.cursor()) as cursor:
             if connection.dialect.name == "postgresql":

@@ -26,8 +26,10 @@ from functools import partial
 from typing import Any, cast
 
 from postroom._derived_ids import connections_in_use, without_cause
+from postroom._internal.logs import get_logger
+from postroom._internal.sensitive_errors import hide_text
 from postroom._observers import Observers
-from postroom.chain import clear_chain_block, keeping_chain_headers
+from postroom.chain import clear_chain_block, handles_sensitive, keeping_chain_headers
 from postroom.codecs.unique import options_of
 from postroom.connections.at_once import Awaited
 from postroom.connections.await_check import HookAwaitCheck, is_sqlalchemy, running_task_or_thread
@@ -44,6 +46,8 @@ from postroom.connections.interrupts import (
     resolved,
 )
 from postroom.connections.outages import outage, tag_commit_error, too_many_connections
+from postroom.connections.redaction import redact_error
+from postroom.connections.second_transactions import RunningHandler, watch_sqlalchemy
 from postroom.connections.transaction import join, join_async
 from postroom.consumer.concurrency import slot_count
 from postroom.consumer.contexts import AsyncContext, Context
@@ -70,6 +74,7 @@ from postroom.statement import Statement
 from postroom.store import driver_of
 from postroom.tracing import NO_SPAN, ProcessSpan
 
+_log = get_logger("postroom.consumer")
 _NOTHING = nullcontext()
 _KILL_WITHIN = 2.0
 """Seconds to wait for a connection on which to stop an interrupted handler's MySQL statement."""
@@ -163,7 +168,7 @@ class Executor:
         """Stop the handler threads."""
         self._threads.close()
 
-    async def _transact[T](
+    async def _transact[T](  # noqa: C901, PLR0915 - one block from `begin` to the commit
         self, work: Work[T], cause: Message | None, span: ProcessSpan, job: Job
     ) -> T:
         """Begin, work and commit, in the job's task or thread."""
@@ -202,6 +207,8 @@ class Executor:
                         raise
                     _check_after_listeners(connection, cleanup)
                     scope.is_committing = True
+                if scope.is_committing:
+                    await transaction.notify_listeners()
                     return result
         except Exception as error:
             if scope.is_committing:
@@ -266,6 +273,7 @@ class Transaction:
         "connection",
         "has_handler",
         "joined",
+        "listeners",
         "scope",
     )
 
@@ -276,6 +284,9 @@ class Transaction:
         self.scope = scope
         self.has_handler = False
         self._handler_name = ""
+        watch_sqlalchemy()
+        self.listeners: list[Callable[[], Awaitable[None]]] = []
+        """The `after_commit` listeners of the sessions that have joined it."""
         self._outbox: ScopedOutbox | ScopedSyncOutbox
         if isinstance(job, TaskJob):
             self.joined = join_async(connection)
@@ -334,7 +345,8 @@ class Transaction:
         try:
             with guard or _NOTHING:
                 async with commits.during_handler(has_savepoint=has_savepoint):
-                    await self._call(handler, event, context)
+                    with RunningHandler(self.joined.connection, self.scope.runner, self.listeners):
+                        await self._call(handler, event, context)
                     if commits.is_used:
                         await self.finish_puts()
                 self.scope.has_returned = True
@@ -376,6 +388,16 @@ class Transaction:
                 require_run(result)
             if await_check.unfinished or await_check.failures:
                 await await_check.finish(self.connection)
+
+    async def notify_listeners(self) -> None:
+        """Run `listeners`; an error is only logged, because the transaction has committed."""
+        for notify in self.listeners:
+            try:
+                await notify()
+            except Exception as error:
+                if handles_sensitive():
+                    hide_text(error)
+                _log.error("an after_commit listener failed", exc_info=redact_error(error))
 
     async def put(self, prepared: PreparedPut) -> None:
         """Write prepared messages to the outbox."""

@@ -159,6 +159,7 @@ class _ConnectionListeners:
         _end(self._own(connection))
 
     def after_cursor_execute(self, connection: Any, cursor: Any, *statement: Any) -> None:
+        connection = getattr(connection, "joins", connection)
         transactions = [] if connection._is_autocommit_isolation() else _open_on(connection)
         _use(*transactions)  # it may have begun in another thread, as in a FastAPI dependency
         _executed(transactions, statement[0], statement[1], cursor)
