@@ -181,6 +181,7 @@ _REDIS = _Driver(
         "replicas": _count,
         "fsync": flag,
         "delete_acked": flag,
+        "accept_losses": flag,
         "partitions": int,
         "single_active_consumer": flag,
         "lease": duration,

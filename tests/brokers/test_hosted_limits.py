@@ -5,7 +5,6 @@ import pytest
 from postroom.brokers.kafka import producer
 from postroom.drivers import open_broker
 from postroom.errors import SettingsError
-from tests.brokers.redis.fixtures import ask, opened
 
 
 def test_a_duplicate_window_below_azures_minimum_is_refused():
@@ -40,18 +39,3 @@ def test_event_hubs_gets_a_longer_request_timeout(monkeypatch, url, timeout):
     producer.BatchProducer(open_broker(url)._config, batch_bytes=1, lifetime=1, unbatched=False)
 
     assert int(configs[0]["request.timeout.ms"]) == timeout <= configs[0]["socket.timeout.ms"]
-
-
-@pytest.mark.soak
-async def test_an_evicting_redis_is_reported(serve, client):
-    server = serve(maxmemory="100mb")
-    brokers = [await opened(client, server.url, single_active_consumer=on) for on in (False, True)]
-
-    for policy, counts in {
-        "noeviction": [0, 0],
-        "volatile-lru": [0, 1],
-        "allkeys-lru": [1, 1],
-    }.items():
-        await ask(server.url, "CONFIG", "SET", "maxmemory-policy", policy)
-
-        assert [len(await broker.diagnose()) for broker in brokers] == counts

@@ -98,8 +98,8 @@ async def test_too_few_replicas_by_the_servers_own_rule_is_unavailable(
 async def test_a_server_that_reads_its_data_is_unavailable(
     client: Client, serve: Serve, prefix: str
 ) -> None:
-    server = serve()
-    broker = await opened(client, server.url)
+    server = serve(appendonly="no")
+    broker = await opened(client, server.url, accept_losses=True)
     await asyncio.to_thread(do, server.url, *(("SET", f"key-{n}", "x" * 2000) for n in range(400)))
     await ask(server.url, "SAVE")
     server.stop()

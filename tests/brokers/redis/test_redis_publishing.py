@@ -299,9 +299,9 @@ async def test_replicas_have_it_before_it_is_sent(
 async def test_a_disk_has_it_before_it_is_sent_or_the_server_cannot_promise(
     client: Client, serve: Serve
 ) -> None:
-    server, forgetful = serve(persistent=True, appendfsync="always"), serve()
+    server, forgetful = serve(persistent=True, appendfsync="always"), serve(appendonly="no")
     broker = await opened(client, server.url, fsync=True)
-    other = await opened(client, forgetful.url, fsync=True)
+    other = await opened(client, forgetful.url, fsync=True, accept_losses=True)
 
     if isinstance((await asyncio.to_thread(do, server.url, ("WAITAOF", 0, 0, 1)))[0], Exception):
         with pytest.raises(BrokerUnavailable, match=r"Redis \d.*fsync=true needs 7\.2"):

@@ -46,14 +46,6 @@ class Admin:
         self.unchecked_gaps: UncheckedGaps = {}
         """The checks that `queues` and `foreign_queues` had to skip."""
 
-    async def eviction_policy(self) -> str:
-        """Return `maxmemory-policy`; empty if it is unknown or memory is unlimited."""
-        # Hosted servers forbid CONFIG GET.
-        [reply] = await self._client.run(command("INFO", "memory"))
-        lines = decode_text(reply).splitlines() if isinstance(reply, bytes) else []
-        memory = dict(line.split(":", 1) for line in lines if ":" in line)
-        return "" if memory.get("maxmemory") == "0" else memory.get("maxmemory_policy", "")
-
     async def topics(self) -> list[str]:
         """Return the topics for which groups were created."""
         found = await self._client.call("SMEMBERS", self._names.topics)

@@ -96,11 +96,14 @@ class RedisBroker:
         keyfile: str | None = None,
         verify: bool = True,
         partitions: int | None = None,
+        accept_losses: bool = False,
     ) -> None:
         """Use the server at `url`; connections are opened on demand.
 
         - A message counts as sent once `replicas` replicas have it and, with `fsync`, it is on
           disk.
+        - Without `accept_losses`, nothing is published to a server that reports an `allkeys-*`
+          eviction policy, or no append-only file while `replicas` is not set.
         - `maxlen` trims streams to about that many entries, whether or not they were read.
         - `delete_acked` deletes a finished entry if its stream has only one group.
         - One consumer per group receives at a time, which keeps keys in order, unless
@@ -138,6 +141,7 @@ class RedisBroker:
             replicas=replicas,
             fsync=fsync,
             partitions=partitions,
+            accept_losses=accept_losses,
         )
         self._publish_options.check()
         self._declare = declare
@@ -355,13 +359,14 @@ class RedisBroker:
         return problems
 
     async def diagnose(self) -> Sequence[Problem]:
-        """Report a memory policy that evicts Postroom's keys."""
-        policy = await self._admin().eviction_policy()
-        if not policy.startswith("allkeys-"):
-            return []
-        loss = "whole streams with their messages"
-        problem = f"maxmemory-policy is {policy}, so a full server silently evicts {loss}"
-        return [Problem(problem=problem, fix="set maxmemory-policy to noeviction")]
+        """Report server settings with which publishing is refused."""
+        client = Client(self._options, "postroom-doctor")
+        try:
+            await client.ready(asyncio.get_running_loop().time() + self._options.timeout)
+        finally:
+            await client.close()
+        risk = self._publish_options.loss_risk(client.info)
+        return [] if risk is None else [risk]
 
     def topology(self, groups: Mapping[str, Sequence[str]]) -> Sequence[TopologyPart]:
         """Return the streams and consumer groups needed for these groups and their topics."""

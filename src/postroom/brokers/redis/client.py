@@ -6,7 +6,6 @@ successors.
 """
 
 import asyncio
-import re
 from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager, suppress
 from dataclasses import dataclass, replace
@@ -36,7 +35,6 @@ _MINIMUM = (6, 2)
 """For XADD NOMKSTREAM, XPENDING IDLE and exclusive ranges."""
 _MINIMUM_FSYNC = (7, 2)
 """For WAITAOF."""
-_VERSION = re.compile(rb"redis_version:(\S+)")
 _LIMITS = ("proto-max-bulk-len", "client-query-buffer-limit")
 _REFUSALS = (AuthenticationError, BusyLoadingError)
 """Error replies that redis-py raises as connection errors."""
@@ -125,6 +123,8 @@ class Client:
         self._closed = False
         self.max_bulk_bytes: int | None = None
         """The server's size limit for one command argument, in bytes, if known."""
+        self.info: dict[str, str] = {}
+        """The fields of INFO when it last connected; empty if the server hides them."""
 
     @property
     def place(self) -> str:
@@ -300,27 +300,23 @@ class Client:
         return connection
 
     async def _handshake(self, connection: RedisConnection) -> None:
-        """Set our name, and read the server's limits and version; each may be forbidden."""
+        """Set our name, and read the server's settings and version; each may be forbidden."""
         commands = [
             command("CLIENT", "SETNAME", self._name),
-            command("INFO", "server"),
+            command("INFO"),
             *(command("CONFIG", "GET", name) for name in _LIMITS),
         ]
         await connection.send_packed_command(b"".join(commands), check_health=False)
         _, info, *limits = [await _read(connection) for _ in commands]
         sizes = [int(size) for limit in limits if isinstance(limit, list) for size in limit[1:2]]
         self.max_bulk_bytes = min(sizes, default=None)
-        version = await _version(connection, info)
+        lines = decode_text(info).splitlines() if isinstance(info, bytes) else []
+        self.info = dict(line.split(":", 1) for line in lines if ":" in line)
+        # HELLO needs no permission.
+        version = self.info.get("redis_version") or await _from_hello(connection, b"version")
         check_version(self.place, "Redis", version, _MINIMUM)
         if self._fsync:
             check_version(self.place, "Redis", version, _MINIMUM_FSYNC, needed_by="fsync=true")
-
-
-async def _version(connection: RedisConnection, info: Reply) -> str:
-    """Return the version from INFO, else from HELLO, which needs no permission; empty if hidden."""
-    if isinstance(info, bytes) and (match := _VERSION.search(info)):
-        return decode_text(match[1])
-    return await _from_hello(connection, b"version")
 
 
 async def _require_primary(connection: RedisConnection, place: str) -> None:

@@ -38,6 +38,7 @@ from postroom.brokers.redis.protocol import (
 )
 from postroom.brokers.redis.topology import Names
 from postroom.brokers.results import BatchResults
+from postroom.diagnostics import Problem
 from postroom.errors import (
     BrokerError,
     BrokerUnavailable,
@@ -74,6 +75,8 @@ class PublishOptions:
     """Whether a message must be on disk."""
     partitions: int | None = None
     """The partitions of a topic that a publish creates; other topics keep their own."""
+    accept_losses: bool = False
+    """Whether to publish to a server that is set up to lose confirmed messages."""
 
     def check(self) -> None:
         """Raise ValueError for invalid options."""
@@ -87,6 +90,22 @@ class PublishOptions:
     def confirmed(self) -> bool:
         """Whether a publish needs replica or fsync confirmation beyond the primary's reply."""
         return self.fsync or self.replicas > 0
+
+    def loss_risk(self, info: Mapping[str, str]) -> Problem | None:
+        """Return how a server with this INFO would lose messages, unless that is accepted."""
+        policy = info.get("maxmemory_policy", "")
+        if self.accept_losses:
+            return None
+        if policy.startswith("allkeys-") and info.get("maxmemory") != "0":
+            loss = f"maxmemory-policy is {policy}, so a full server silently evicts whole streams"
+            setting = "maxmemory-policy noeviction"
+        elif info.get("aof_enabled") == "0" and not self.replicas:
+            loss = "it has no append-only file, so a crash loses confirmed messages"
+            setting = "appendonly yes"
+        else:
+            return None
+        fix = f"set `{setting}` on the server, or add accept_losses=true to the broker's URL"
+        return Problem(problem=f"nothing is published to this server: {loss}", fix=fix)
 
     def confirm(self, milliseconds: int) -> bytes:
         """Return the WAIT or WAITAOF command that waits for the confirmation."""
@@ -132,6 +151,7 @@ class Publisher:
         self._last_layouts: dict[str, Layout] = {}
         """The topics that had partitions when they were last read."""
         self._last = ""
+        self._has_refused = False
         self._preparing = asyncio.Lock()
         """Lets concurrent publishes share a read of the layouts, and keeps them in order."""
 
@@ -145,6 +165,7 @@ class Publisher:
         try:
             async with respond_by(self._client.place, until), self._preparing:
                 await self._client.ready(until)
+                await self._refuse_losses()
                 if destination is None:
                     topics = {message.topic for message in messages}
                     layouts = await self._read_layouts(topics, began)
@@ -179,6 +200,8 @@ class Publisher:
             self._publish_options.confirm(_PROBING) if self._publish_options.confirmed else b""
         )
         replies = await self._client.run(*(MULTI, entry, DISCARD), *((confirm,) if confirm else ()))
+        if self._has_refused:  # a process that only consumes is never refused
+            await self._refuse_losses()
         for reply in replies[:3]:
             # Permissions may cover only some streams, and perhaps not this one.
             if isinstance(reply, ResponseError) and not is_message_error(reply):
@@ -187,6 +210,13 @@ class Publisher:
             raise BrokerUnavailable(
                 f"{self._client.place} cannot confirm as `replicas` and `fsync` require: {missing}"
             )
+
+    async def _refuse_losses(self) -> None:
+        risk = self._publish_options.loss_risk(self._client.info)
+        self._has_refused = risk is not None
+        if risk is not None:
+            await self._client.drop()  # a new connection reads the settings again
+            raise BrokerUnavailable(f"{self._client.place}: {risk.problem}; {risk.fix}")
 
     async def _read_layouts(self, topics: set[str], now: float) -> dict[str, int]:
         """Return the partitioned topics. Without the option, others are checked periodically."""

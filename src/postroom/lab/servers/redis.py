@@ -14,8 +14,8 @@ from postroom.lab.servers.process import ServerProcess
 class RedisServer(ServerProcess):
     """One server on loopback, in its own folder.
 
-    With `persistent` (`appendonly`), data survives a restart, and also SIGKILL, because unsynced
-    writes are in the page cache.
+    It has an append-only file, without which the driver refuses to publish. With `persistent`, a
+    restart keeps that file, also after SIGKILL, because unsynced writes are in the page cache.
     """
 
     def __init__(
@@ -45,6 +45,8 @@ class RedisServer(ServerProcess):
 
     def start(self) -> None:
         """Start the server and wait for it. Raises RuntimeError with its output on failure."""
+        if not self._persistent:
+            shutil.rmtree(self._folder() / "appendonlydir", ignore_errors=True)
         self._serve([str(self.program), *self._arguments(self._folder())])
         self._wait(lambda: answers("127.0.0.1", self.port))
 
@@ -64,7 +66,8 @@ class RedisServer(ServerProcess):
             "bind": "127.0.0.1",
             "dir": str(home),
             "save": "",
-            "appendonly": "yes" if self._persistent else "no",
+            "appendonly": "yes",
+            "appendfsync": "everysec" if self._persistent else "no",
             "enable-debug-command": "local",
             # Cleanup identifies the process by the folder in its command line.
             "set-proc-title": "no",
