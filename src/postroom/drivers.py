@@ -199,6 +199,7 @@ _SERVICEBUS = _Driver(
         "queues": _names,
         "sessions": flag,
         "max_sessions": _count,
+        "send_only": flag,
         "partitions": int,
         "declare": flag,
         "lock_duration": duration,

@@ -7,7 +7,7 @@ import pytest
 from postroom.brokers.partitions import Move
 from postroom.brokers.servicebus import layouts
 from postroom.drivers import open_broker
-from postroom.errors import BrokerUnavailable, SettingsError
+from postroom.errors import BrokerUnavailable, RefusedForNow, SettingsError
 from postroom.lab.servers.proxy import Proxy
 from postroom.testing.conformance.broker_stage import drain, receive
 from tests.support.servicebus import TIMEOUT, publish
@@ -93,14 +93,32 @@ async def test_a_relay_with_the_option_sends_nothing_without_the_number(bus):
 
 
 @soak
-async def test_a_relay_without_the_option_needs_no_management_api(bus, monkeypatch):
-    monkeypatch.setattr(layouts, "_OPTIONAL_TIMEOUT", 0.5)
-    bus.create()
+async def test_a_relay_without_the_management_api_waits_unless_it_only_sends(bus):
+    await applied(bus, 16)
     with Proxy("127.0.0.1", bus.management) as proxy:
-        proxy.slow(2)
-        await publish(await client(bus, None, management=proxy.port), bus.message("a", KEY))
+        proxy.slow(5)
+        relay = await client(bus, None, management=proxy.port)
+        [error] = await relay.publish([bus.message("a", KEY)], timeout=timedelta(seconds=3))
+        assert (type(error), bus.held()) == (BrokerUnavailable, [])
 
+        sender = await client(bus, None, management=proxy.port, send_only=True)
+        await publish(sender, bus.message("a", KEY))
+
+    assert "send_only=true" in error.reason
     assert sessions(bus) == [KEY]
+
+
+async def test_a_topic_without_a_subscription_gets_no_message(bus):
+    bus.admin.create_topic(bus.topic)
+    relay, message = await client(bus, None), bus.message("a")
+
+    [error] = await relay.publish([message], timeout=TIMEOUT)
+    bus.admin.create_subscription(bus.topic, "billing")
+    await publish(relay, message)
+
+    assert (type(error), error.no_subscribers) == (RefusedForNow, True)
+    counts = bus.admin.get_subscription_runtime_properties(bus.topic, "billing")
+    assert counts.active_message_count == 1
 
 
 @soak

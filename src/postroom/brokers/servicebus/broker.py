@@ -102,6 +102,7 @@ class ServiceBusBroker:
         cacertfile: str | None = None,
         emulator: bool = False,
         management: int | None = None,
+        send_only: bool = False,
     ) -> None:
         """Configure the broker from a URL or connection string; it connects on first use.
 
@@ -109,7 +110,8 @@ class ServiceBusBroker:
         Azure's default credential chain. `queues` are the topics that are queues. `sessions` must
         match the entities, and `max_sessions` limits the open ones of each. `lock_duration`,
         `duplicate_window` and `time_to_live` apply to new entities. `management` is an emulator's
-        HTTP port. `partitions` hashes the keys of each entity onto that many sessions.
+        HTTP port. `partitions` hashes the keys of each entity onto that many sessions. With
+        `send_only`, publishing reads neither the partitions nor the subscriptions of an entity.
 
         Raises ValueError for an invalid URL or option.
         """
@@ -131,6 +133,8 @@ class ServiceBusBroker:
             raise ValueError("an emulator is reached without TLS: remove cacertfile or emulator")
         if management is not None and not address.emulator:
             raise ValueError("the option management is only for an emulator")
+        if send_only and partitions is not None:
+            raise ValueError("partitions need the management API; remove send_only")
         too_short = duplicate_window is not None and duplicate_window < _SHORTEST_WINDOW
         if too_short and not address.emulator:
             raise ValueError("duplicate_window must be at least 20s, which is Azure's minimum")
@@ -155,6 +159,7 @@ class ServiceBusBroker:
         self._known = Known(self._names)
         self._max_sessions = max_sessions if sessions else 0
         self._declare = declare
+        self._send_only = send_only
         self._forks = ForkDetector()
         self._limit = max_message_bytes
         self._namespace: Namespace | None = None
@@ -182,7 +187,7 @@ class ServiceBusBroker:
             counts_attempts=False,
             delays_retry=True,
             dead_letters=True,
-            reports_unroutable=False,
+            reports_unroutable=not self._send_only,
             max_message_bytes=self._limit,
             ordered_across_topics=False,
             read_only_ping=True,
@@ -200,7 +205,9 @@ class ServiceBusBroker:
             self._namespace = Namespace(self._options)
             self._management = Management(self._namespace)
             required = self._entities.partitions is not None
-            layouts = Layouts(self._management, self._names, required=required)
+            layouts = Layouts(
+                self._management, self._names, required=required, send_only=self._send_only
+            )
             self._publisher = Publisher(self._namespace, layouts)
             self._catalog = Catalog(self._management, self._known)
 
@@ -260,7 +267,7 @@ class ServiceBusBroker:
         for message in messages:
             name = destination.name_for(message.type, message.topic)
             encoded = self._encode(message, name, exact=True)
-            outgoing.append(Outgoing(name, message.key, encoded, keeps_session=True))
+            outgoing.append(Outgoing(name, message.key, encoded, keeps_session=True, is_named=True))
         results = await self._publish(outgoing, until)
         return [
             missing_destination(f"there is no queue or topic {sent.topic}")

@@ -100,6 +100,13 @@ class Management:
         what = f"the subscriptions of topic {topic}"
         return await self.list_of(what, lambda sdk: sdk.list_subscriptions(topic))
 
+    async def subscription_count(self, topic: str) -> int | None:
+        """Return the number of a topic's subscriptions; None if it is missing or does not say."""
+        counts = await self.get(
+            f"the counts of topic {topic}", lambda sdk: sdk.get_topic_runtime_properties(topic)
+        )
+        return None if counts is None else counts.subscription_count
+
     async def active_messages(self, source: Source) -> int:
         """Return the number of unsettled messages, without dead letters."""
 

@@ -65,6 +65,8 @@ class Outgoing:
     encoded: ServiceBusMessage | RefusedForGood
     keeps_session: bool = False
     """Whether partitions do not apply, as for a named queue or another producer's session."""
+    is_named: bool = False
+    """Whether it goes to an entity that others own, whose layout is not read."""
 
 
 class _Batching(IntEnum):
@@ -170,7 +172,7 @@ class Publisher:
 
     async def _publish_to(self, topic: str, messages: Sequence[Outgoing], call: _Call) -> None:
         try:
-            await self._assign_partitions(topic, messages, call)
+            await self._apply_layout(topic, messages, call)
             await self._send_all(topic, messages, call, _Batching.ANY)
         except BrokerError as failure:
             error = await self._refusal_of_entity(failure, topic, call) or failure
@@ -208,28 +210,30 @@ class Publisher:
         self._probe, self._ping_result = other, (_now(), None)
         return refusal
 
-    async def _assign_partitions(
-        self, topic: str, messages: Sequence[Outgoing], call: _Call
-    ) -> None:
+    async def _apply_layout(self, topic: str, messages: Sequence[Outgoing], call: _Call) -> None:
+        """Give keys their partitions. Raises RefusedForNow if the topic would drop messages."""
         keyed = [
             (message.encoded, message.key)
             for message in messages
             if message.key is not None
             and not (message.keeps_session or isinstance(message.encoded, RefusedForGood))
         ]
-        if not keyed:
+        if all(one.is_named or isinstance(one.encoded, RefusedForGood) for one in messages):
             return
         # First, so that an outage or a missing entity is not taken for an unreadable number.
         sender = await self._sender(topic, call)
         try:
-            partitions = await self.layouts.partitions(topic, call.remaining / 2)
+            layout = await self.layouts.layout(topic, call.remaining / 2, has_keys=bool(keyed))
         except BrokerUnavailable as error:
             sender.close()  # if the entity was deleted, the next call reports that
             self._record_outage(error)
             raise
-        if partitions is not None:
+        if not layout.has_subscribers:
+            reason = f"the topic {topic} has no subscription, and would drop it: {APPLY}"
+            raise RefusedForNow(reason, no_subscribers=True)
+        if layout.partitions is not None:
             for encoded, key in keyed:
-                set_session(encoded, key, partitions)
+                set_session(encoded, key, layout.partitions)
 
     async def _send_all(
         self, topic: str, messages: Sequence[Outgoing], call: _Call, least: _Batching
