@@ -145,7 +145,7 @@ async def on_nats(jetstream):
     theirs = nats.sandbox(jetstream.url)
     await theirs.make()
     async with theirs.jetstream() as context:
-        await context.add_consumer(theirs.stream, durable_name="old", max_deliver=DELIVERIES)
+        await context.add_consumer(theirs.stream, durable_name="old")
 
     async def send(orders):
         for body in bodies(orders):

@@ -58,7 +58,7 @@ async def names_in(state, broker, groups):
 
 @pytest.mark.parametrize("has_leases", [True, pytest.param(False, marks=pytest.mark.soak)])
 async def test_the_old_consumers_pending_messages_come_first(reader, theirs, has_leases):
-    await add_consumer(theirs, ack_wait=1, max_deliver=5, max_ack_pending=3)
+    await add_consumer(theirs, ack_wait=1, max_ack_pending=3)
     for number in range(5):
         await theirs.put(b"%d" % number)
     async with theirs.jetstream() as context:
@@ -69,13 +69,26 @@ async def test_the_old_consumers_pending_messages_come_first(reader, theirs, has
         await broker.apply_topology(GROUPS)
 
     [queue] = await broker.queues()
-    [problem] = await broker.check_subscription("billing", ["x"], repair=True)
     async with subscribe(broker) as deliveries:
         assert await acknowledge(deliveries, 4) == b"1234"
 
     assert (queue.group, queue.ready, queue.out) == ("billing", 2, 2)
-    assert problem.advisory
-    assert "after 5 deliveries" in problem.problem
+
+
+async def test_a_consumer_that_drops_messages_is_refused_until_it_is_edited(reader, theirs):
+    await add_consumer(theirs, max_deliver=5)
+    await theirs.put(b"0")
+    broker = await reader(group="old")
+
+    [problem] = await broker.check_subscription("billing", ["x"], repair=False)
+    with pytest.raises(SettingsError, match=r"after 5 deliveries.*max_deliver to -1"):
+        async with subscribe(broker):
+            pass
+    await add_consumer(theirs, max_deliver=-1)
+
+    assert not problem.advisory
+    async with subscribe(broker) as deliveries:
+        assert await acknowledge(deliveries, 1) == b"0"
 
 
 async def test_the_old_consumer_continues_after_a_stop(reader, theirs):

@@ -122,12 +122,12 @@ class NatsBroker:
         """Configure the broker; connections are opened on first use.
 
         `subjects`, `replicas`, `max_age`, `duplicate_window` and `ack_wait` apply to new streams
-        and consumers, and default to the server's settings. `max_bytes` limits the size of a new
-        stream. A payload over `max_message_bytes`, or a message that does not fit the server's
-        `max_payload`, is refused permanently. Certificate and key files are PEM and need a `tls://`
-        URL. `creds` is the path of a credentials or NKey seed file. One process of a group reads,
-        and the others are standbys. With `partitions`, a group has that many JetStream consumers,
-        which its processes divide among themselves.
+        and consumers, and default to the server's settings, but to 3 replicas in a cluster.
+        `max_bytes` limits the size of a new stream. A payload over `max_message_bytes`, or a
+        message that does not fit the server's `max_payload`, is refused permanently. Certificate
+        and key files are PEM and need a `tls://` URL. `creds` is the path of a credentials or NKey
+        seed file. One process of a group reads, and the others are standbys. With `partitions`, a
+        group has that many JetStream consumers, which its processes divide among themselves.
 
         Raises ValueError for an invalid URL or option.
         """
@@ -636,7 +636,6 @@ class NatsBroker:
                 lease=lease,
                 is_abandoned=ActivityMonitor(client.api, parts, group, lease).is_abandoned,
             )
-        subscription.is_counted = consumers[0]["config"].get("max_deliver", 0) > 0
         self._subscriptions[subscription] = name
         try:
             async with self._watching_gaps(parts, group, returned):

@@ -3,7 +3,7 @@
 Without `group`, the JetStream consumer has the name of Postroom's consumer. The one reader owns a
 lease in the stream `postroom-tries`. Without that stream, a process takes over when nobody has
 pulled or acknowledged for `ack_wait`. The consumer and `doctor` warn of settings that can lose
-messages: the stream's limits, memory storage, `max_deliver` and `inactive_threshold`.
+messages: the stream's limits, memory storage and `inactive_threshold`.
 """
 
 from collections.abc import Iterator, Mapping, Sequence
@@ -223,11 +223,6 @@ def _losses(stream: Config, consumer: Config) -> Iterator[Problem]:
     if stream.get("storage") == "memory":
         problems.append(
             f"the stream {stream['name']!r} has memory storage, which a restart empties"
-        )
-    if consumer.get("max_deliver", -1) > 0:
-        problems.append(
-            f"{about} drops a message after {consumer['max_deliver']} deliveries (max_deliver), "
-            "counting those during restarts"
         )
     if consumer.get("inactive_threshold"):
         problems.append(f"{about} loses its position when it is idle for its inactive_threshold")

@@ -17,6 +17,10 @@ from postroom.errors import BrokerUnavailable, SettingsError, TopologyMissing
 NO_STREAM, NO_CONSUMER, NO_MESSAGE = 10059, 10014, 10037
 _DELETE_FAILED = 10057
 MAX_BYTES_REQUIRED = 10113
+NO_REPLICAS = frozenset({10074, 10120})
+"""The server is not part of a cluster, or the account has no tier for that number of replicas."""
+NO_PLACEMENT = frozenset({10002, 10005, 10023, 10047})
+"""There are too few servers, or too little storage, for the replicas."""
 _BAD_REQUEST = 400
 _FULL = frozenset({10002, 10023, 10028, 10047, 10077})
 """A storage limit of the account, the server or the stream is reached."""

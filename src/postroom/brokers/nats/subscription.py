@@ -77,8 +77,6 @@ class Subscription(BufferedSubscription["NatsDelivery"]):
         self._sid = 0
         self.ack_wait = 0.0
         """The consumer's `ack_wait` in seconds, after which the server redelivers a message."""
-        self.max_deliver: int | None = None
-        """The consumer's delivery limit, which only one that others own can have."""
 
     async def join(self) -> None:
         """Start pulling. Raises BrokerUnavailable, or SettingsError for an unsuitable consumer."""
@@ -91,7 +89,6 @@ class Subscription(BufferedSubscription["NatsDelivery"]):
         # for a message that has already failed.
         self._failed_before = await self.failure_store.failed_sequences()
         self.ack_wait = found["config"]["ack_wait"] / _SECOND
-        self.max_deliver = max(found["config"].get("max_deliver", 0), 0) or None
         self._pull_requests = PullRequests(
             api.connection,
             stream=self._names.consumed_stream,
@@ -313,16 +310,6 @@ class NatsDelivery:
     def redelivered(self) -> bool:
         """Whether the message was delivered before, and so may already have been handled."""
         return self._redelivered or self.metadata.delivered > 1 or self.failures > 0
-
-    @property
-    def delivery_count(self) -> int | None:
-        """How often the server has delivered it; None without `max_deliver`."""
-        return None if self.delivery_limit is None else self.metadata.delivered
-
-    @property
-    def delivery_limit(self) -> int | None:
-        """The consumer's `max_deliver`."""
-        return self._subscription.max_deliver
 
     @property
     def native_id(self) -> str | None:

@@ -17,7 +17,14 @@ from postroom._internal.clock import check_span
 from postroom.broker import Source, TopologyPart
 from postroom.brokers.client import check_positive
 from postroom.brokers.nats.connection import NotPermitted
-from postroom.brokers.nats.jetstream import MAX_BYTES_REQUIRED, ApiError, JetStream, any_covers
+from postroom.brokers.nats.jetstream import (
+    MAX_BYTES_REQUIRED,
+    NO_PLACEMENT,
+    NO_REPLICAS,
+    ApiError,
+    JetStream,
+    any_covers,
+)
 from postroom.brokers.nats.mapping import is_subject
 from postroom.brokers.sources import DEFAULT_SOURCE, with_state
 from postroom.errors import SettingsError
@@ -26,6 +33,7 @@ from postroom.lane import LANES
 _LONGEST_NAME = 255
 _SECOND = 1_000_000_000
 _DEFAULT_BYTES = 2**30
+_DEFAULT_REPLICAS = 3
 FORBIDDEN_CHARACTERS = frozenset(" .*>/\\\t\r\n")
 _PARTITION = re.compile(r"@[0-9]+of[0-9]+$")
 
@@ -342,7 +350,7 @@ async def _stream(api: JetStream, wanted: Mapping[str, Any], subjects: Sequence[
     found = await api.stream(name)
     if found is None:
         try:
-            await _create_stream(api, wanted)
+            await _create_replicated(api, wanted)
         except SettingsError:
             # Another client may have created it meanwhile, with its own subjects.
             if (found := await api.stream(name)) is None:
@@ -364,6 +372,24 @@ async def _stream(api: JetStream, wanted: Mapping[str, Any], subjects: Sequence[
             )
     ours = [each for each in wanted["subjects"] if each not in subjects]
     await add_subjects(api, config, [*ours, *subjects])
+
+
+async def _create_replicated(api: JetStream, config: Mapping[str, Any]) -> None:
+    """The server's default is one replica, even in a cluster."""
+    if "num_replicas" not in config:
+        try:
+            return await _create_stream(api, {**config, "num_replicas": _DEFAULT_REPLICAS})
+        except (SettingsError, ApiError) as error:
+            cause = error if isinstance(error, ApiError) else error.__cause__
+            number = cause.number if isinstance(cause, ApiError) else None
+            if number in NO_PLACEMENT:
+                raise SettingsError(
+                    f"{error.reason}; if {_DEFAULT_REPLICAS} replicas are too many for this "
+                    "cluster or account, set the URL option `replicas`"
+                ) from error
+            if number not in NO_REPLICAS:
+                raise
+    return await _create_stream(api, config)
 
 
 async def _create_stream(api: JetStream, config: Mapping[str, Any]) -> None:
@@ -447,7 +473,8 @@ def check_consumer(config: Mapping[str, Any], *, foreign: bool = False) -> None:
         raise SettingsError(f"consumer {name!r} is a push consumer; {fix}")
     if config.get("ack_policy") != "explicit":
         raise SettingsError(f"consumer {name!r} does not use ack_policy explicit; {fix}")
-    if config.get("max_deliver", -1) > 0 and not foreign:  # there, it gets a warning
+    if config.get("max_deliver", -1) > 0:
+        fix = "set its max_deliver to -1; Postroom limits the attempts itself" if foreign else fix
         raise SettingsError(
             f"consumer {name!r} silently drops a message after {config['max_deliver']} "
             f"deliveries (max_deliver); {fix}"
