@@ -668,6 +668,18 @@ class Compacting(Protocol):
         ...
 
 
+@runtime_checkable
+class ExpiringPositions(Protocol):
+    """For a broker that forgets the position of a group that has been stopped (optional)."""
+
+    async def skipped_at_start(self, topics: Sequence[str], *, group: str) -> int:
+        """Return how many messages `Source.start` would skip; 0 if the group has any position.
+
+        Changes nothing. Raises BrokerUnavailable.
+        """
+        ...
+
+
 @dataclass(frozen=True, slots=True, kw_only=True)
 class TopologyPart:
     """A resource that must exist in a broker before messages can flow."""

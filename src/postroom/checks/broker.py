@@ -11,7 +11,6 @@ from postroom._internal.store_clock import store_now
 from postroom.broker import (
     Broker,
     Builder,
-    Compacting,
     Keeper,
     QueueStatus,
     Rewindable,
@@ -94,20 +93,6 @@ def _pruned_early(name: str, redeliverable: timedelta, cutoff: datetime | None) 
         fix=f"rewind no group for {span(cutoff + redeliverable - now)}, and prune with an inbox "
         f"age of at least {span(redeliverable)}",
         severity="warning",
-    )
-
-
-async def compacted(name: str, broker: Broker, topics: Collection[str]) -> Finding | None:
-    """Report compacted topics, which can drop messages before they are read."""
-    if not isinstance(broker, Compacting) or not topics:
-        return None
-    if not (found := await broker.compacted(sorted(topics))):
-        return None
-    return Finding(
-        about=f"broker {name}",
-        problem=f"it compacts {', '.join(found)}: it keeps only the newest message of each key, "
-        "and a consumer that was down misses the others",
-        fix="set cleanup.policy=delete there; ignore this if only a key's newest message matters",
     )
 
 

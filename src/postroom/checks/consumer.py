@@ -3,20 +3,20 @@
 import asyncio
 import sys
 from collections.abc import AsyncIterator, Collection, Iterator, Sequence
-from contextlib import closing
+from contextlib import closing, suppress
 from dataclasses import replace
 from datetime import datetime, timedelta
 
 from postroom._internal.clock import span
 from postroom._observers import Observers
 from postroom.broker import Broker
-from postroom.checks.broker import broker_retention, compacted
+from postroom.checks.broker import broker_retention
 from postroom.checks.finding import Finding, from_driver
 from postroom.checks.store import old_dead
 from postroom.connections.outages import disk_full, outage
 from postroom.consumer import Consumer
 from postroom.consumer.failures import reason_without_sql
-from postroom.consumer.receiving.checks import split_keys, unsupported_names
+from postroom.consumer.receiving.checks import refusal, unsupported_names
 from postroom.consumer.transactions.checks import (
     MISMATCH,
     MISMATCH_FIX,
@@ -26,7 +26,7 @@ from postroom.consumer.transactions.checks import (
 from postroom.consumer.transactions.commit_check import CommitCheck
 from postroom.consumer.transactions.executor import Executor
 from postroom.diagnostics import SubscriptionChecker
-from postroom.errors import NoTransaction, PostroomError, StoreUnavailable
+from postroom.errors import NoTransaction, PostroomError, StoreError, StoreUnavailable
 from postroom.events import Committed, Event
 from postroom.settings import Retention
 from postroom.store import InboxStatus, Store, inbox_route
@@ -138,10 +138,14 @@ def grace_exceeded(consumer: str, grace: timedelta) -> Finding:
     )
 
 
-async def subscription(consumer: Consumer, broker: Broker) -> AsyncIterator[Finding]:
+async def subscription(
+    consumer: Consumer, broker: Broker, accept_losses: Collection[str]
+) -> AsyncIterator[Finding]:
     """Yield why the consumer may miss messages or receive them out of order."""
-    found = [split] if (split := split_keys(consumer, broker)) else []
-    found += unsupported_names(consumer, broker)
+    found = list(unsupported_names(consumer, broker))
+    with suppress(StoreError):  # the checks of the store report it
+        if refused := await refusal(consumer, broker, accept_losses):
+            found.insert(0, refused)
     if isinstance(broker, SubscriptionChecker) and consumer.topics:
         found += await broker.check_subscription(consumer.group, consumer.topics, repair=False)
     for one in found:
@@ -245,8 +249,6 @@ async def at_start(
         yield old
     if broker and (short := await broker_retention(name, broker, consumer.topics, retention)):
         yield short
-    if broker and (compaction := await compacted(name, broker, consumer.topics)):
-        yield compaction
     if new and isinstance(store, Store):
         await asyncio.sleep(SETTLED.total_seconds())
         if (found := await predecessors(store, consumer.name)) is not None:

@@ -1,13 +1,15 @@
-"""A Kafka that keeps only the newest message of each key: who reads such topics is told."""
+"""A Kafka that keeps only the newest message of each key: its consumers are refused."""
 
+import asyncio
 from pathlib import Path
 
 import pytest
 
-from postroom import events
+from postroom import IgnoreStale, events
 from postroom.app import Postroom
 from postroom.consumer import Consumer
-from postroom.settings import Settings
+from postroom.errors import SettingsError
+from postroom.settings import HealthOptions, Settings
 from postroom.stores.memory import MemoryStore
 from tests.brokers.kafka.fixtures import Client, make_topic
 from tests.cli.shop import billing_shop
@@ -41,27 +43,31 @@ def test_the_doctor_names_the_compacted_topics_of_a_consumer(
     done = shop.cli("doctor", "billing:consumer", "--json", **environ)
 
     [found] = [one for one in done.json["findings"] if "compacts" in one["problem"]]
-    assert (done.code, found["about"]) == (1, "broker default")
-    assert f"it compacts {topic}: " in found["problem"]
+    assert (done.code, found["about"]) == (1, "consumer billing")
+    assert f"compacts {topic}: " in found["problem"]
     assert "cleanup.policy=delete" in found["cure"]
 
 
-async def test_a_consumer_of_a_compacted_topic_warns_once_when_it_starts(
-    log: kafka.Sandbox, kafka_client: Client
-) -> None:
+async def test_a_consumer_of_a_compacted_topic_is_refused(log, kafka_client):
     topic = make_topic(log.servers, f"{log.prefix}prices", config={"cleanup.policy": "compact"})
-    store, warned = MemoryStore(), list[str]()
-
-    def note(event: events.Event) -> None:
-        if isinstance(event, events.Warned):
-            warned.append(event.problem)
-
-    settings = Settings(store="memory:", broker="memory:")
-    postroom = Postroom(settings, store=store, broker=kafka_client(), observers=[note])
+    store, broker = MemoryStore(), kafka_client()
+    await broker.open()
     consumer = Consumer("billing", begin=store.begin, store=store)
     consumer.on(topic)(lambda _message, _context: None)
 
-    async with postroom, postroom.running_consumer(consumer):
-        await until(lambda: warned)
+    with pytest.raises(SettingsError, match=rf"compacts {topic}: .*accept_losses"):
+        await consumer.run(broker, asyncio.Event())
 
-    assert [f"it compacts {topic}: " in problem for problem in warned] == [True]
+
+@pytest.mark.parametrize(("accepted", "versions"), [(["*prices"], None), ([], IgnoreStale())])
+async def test_it_starts_if_only_the_newest_message_matters(log, kafka_client, accepted, versions):
+    topic = make_topic(log.servers, f"{log.prefix}prices", config={"cleanup.policy": "compact"})
+    store, seen = MemoryStore(), []
+    health = HealthOptions(accept_losses=accepted)
+    settings = Settings(store="memory:", broker="memory:", health=health)
+    postroom = Postroom(settings, store=store, broker=kafka_client(), observers=[seen.append])
+    consumer = Consumer("billing", begin=store.begin, store=store, versions=versions)
+    consumer.on(topic)(lambda _message, _context: None)
+
+    async with postroom, postroom.running_consumer(consumer):
+        assert await until(lambda: any(isinstance(event, events.Subscribed) for event in seen))

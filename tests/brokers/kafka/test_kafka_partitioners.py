@@ -7,8 +7,9 @@ import pytest
 from confluent_kafka import KafkaException, Producer
 
 from postroom.broker import Destination
-from postroom.brokers.kafka import partitioner_check
+from postroom.brokers.kafka import partitioner_check, publisher
 from postroom.brokers.kafka.partitioners import HASHES, compare
+from postroom.errors import BrokerUnavailable, RefusedForNow
 from tests.brokers.kafka.fixtures import make_topic, message, outcome
 from tests.support.waiting import until
 
@@ -103,36 +104,45 @@ def test_one_key_proves_nothing():
         assert "too few keys" in compare(placed(CRC, 3, [key]), 3, MURMUR).text
 
 
-async def test_the_first_publish_warns_once(kafka_client, produce, topic, caplog, monkeypatch):
-    monkeypatch.setattr(partitioner_check, "_MAX_DELAY", LONG.total_seconds())
+async def test_keys_that_would_move_wait_until_a_partitioner_is_named(kafka_client, produce, topic):
     produce(CRC)
-    broker = kafka_client(connect_timeout=LONG)
-    await broker.open()
+    default = kafka_client(connect_timeout=LONG)
+    named = kafka_client(connect_timeout=LONG, config={"partitioner": CRC})
+    for broker in (default, named):
+        await broker.open()
+    keyed, keyless = message("a", topic=topic, key="k"), message("b", topic=topic)
 
-    for name in "ab":
-        sent = message(name, topic=topic, key="k")
-        assert await outcome(broker, sent, timeout=10 * LONG) == [None]
-        assert caplog.text.count(f"set partitioner={CRC}") == 1
+    refusal, sent = await outcome(default, keyed, keyless, timeout=10 * LONG)
+
+    assert (type(refusal), refusal.count_attempt, sent) == (RefusedForNow, False, None)
+    assert f"set partitioner={CRC}" in refusal.reason
+    assert await outcome(named, keyed, timeout=LONG) == [None]
 
 
-async def test_a_hung_check_does_not_stop_publishing(kafka_client, topic, caplog, monkeypatch):
-    published = threading.Event()
+async def test_keys_wait_for_a_slow_check_but_not_for_a_failed_one(
+    kafka_client, topic, caplog, monkeypatch
+):
+    may_end = threading.Event()
 
     def hang(*_):
-        published.wait()
+        may_end.wait()
         raise KafkaException
 
     monkeypatch.setattr(partitioner_check, "retained_offsets", hang)
-    monkeypatch.setattr(partitioner_check, "_MAX_DELAY", 0.01)
+    monkeypatch.setattr(publisher, "_CHECKING", 0.001)
     caplog.set_level("INFO", "postroom.kafka")
-    broker = kafka_client()
+    broker, keyed = kafka_client(), message("a", topic=topic, key="k")
     await broker.open()
 
     try:
-        assert await outcome(broker, message("a", topic=topic, key="k"), timeout=LONG) == [None]
+        [waiting] = await outcome(broker, keyed, timeout=LONG)
     finally:
-        published.set()
+        may_end.set()
     await until(lambda: "not compared, because reading failed" in caplog.text)
+    monkeypatch.undo()
+
+    assert (type(waiting), "still comparing" in waiting.reason) == (BrokerUnavailable, True)
+    assert await outcome(broker, keyed, timeout=LONG) == [None]
 
 
 def test_a_key_with_another_schema_id_is_reported_until_it_is_corrected():

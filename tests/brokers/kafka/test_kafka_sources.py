@@ -16,6 +16,7 @@ from postroom.cli.exit_codes import InvalidUsage
 from postroom.cli.supervisor import require_shareable
 from postroom.errors import BrokerUnavailable, SettingsError
 from postroom.operations import Operations
+from postroom.stores.memory import MemoryStore
 from postroom.testing.conformance.broker_stage import receive
 from tests.brokers.kafka.fixtures import (
     dead_letters,
@@ -141,6 +142,40 @@ async def test_a_topic_added_to_a_running_group_gets_the_start(reader, log, topi
 
 
 @soak
+async def test_latest_is_refused_after_kafka_has_forgotten_the_group(reader, log, topic, group):
+    store, handled, seen = MemoryStore(), [], []
+
+    async def run(start, condition):
+        source, stop = postroom.Source(topics=[topic], group=group, start=start), asyncio.Event()
+        consumer = postroom.Consumer(
+            "billing",
+            begin=store.begin,
+            store=store,
+            source=source,
+            ids=postroom.ids.position,
+            observers=[seen.append],
+        )
+        consumer.on(topic)(lambda message: handled.append(int(message.payload)))
+        running = asyncio.create_task(consumer.run(await reader(start), stop))
+        await waiting.until(lambda: running.done() or condition())
+        stop.set()
+        await running
+
+    send(log, topic, {0: [1]})
+    await run("latest", lambda: any(isinstance(one, postroom.events.Subscribed) for one in seen))
+    send(log, topic, {0: [2]})
+    await run("latest", lambda: handled)
+    send(log, topic, {0: [3], 1: [4]})
+    admin = AdminClient({"bootstrap.servers": log.servers})
+    await waiting.until(lambda: not admin.delete_consumer_groups([group])[group].exception(30))
+
+    with pytest.raises(SettingsError, match="would skip 4 of"):
+        await run("latest", lambda: False)
+    await run(EARLIER + timedelta(minutes=2), lambda: len(handled) >= 3)
+
+    assert sorted(handled) == [2, 3, 4]
+
+
 async def test_latest_skips_nothing_in_a_recreated_topic(reader, log, topic):
     broker = await reader("latest", config={"group.instance.id": "pod-0"})
     async with subscribe(broker, topic):

@@ -126,10 +126,10 @@ class KafkaBroker:
         """Configure the broker; connections are opened on first use.
 
         `group_prefix` is prepended to the names of groups and dead-letter topics. `partitions` and
-        `replication` apply to new topics, and default to the broker's settings. A payload over
-        `max_message_bytes`, or a record over the topic's `max.message.bytes`, is refused
-        permanently. Certificate and key files are PEM and need `tls`. `config` holds librdkafka
-        properties for all clients, and `oauth_cb`.
+        `replication` apply to new topics, and default to the broker's settings, but never to one
+        replica in a cluster. A payload over `max_message_bytes`, or a record over the topic's
+        `max.message.bytes`, is refused permanently. Certificate and key files are PEM and need
+        `tls`. `config` holds librdkafka properties for all clients, and `oauth_cb`.
 
         Raises ValueError for an invalid URL or option, or one that would break a guarantee.
         """
@@ -619,6 +619,13 @@ class KafkaBroker:
                 starts[topic] = "earliest"  # it was created after the start
         config = self._consumer_config(group, prefetch=1)
         return await _in_thread(plan_start, config, starts, self._timeout)
+
+    async def skipped_at_start(self, topics: Sequence[str], *, group: str) -> int:
+        """Return how many records the source's `start` would skip; 0 if the group has an offset."""
+        readable, _ = await self._describe(topics)
+        plan = await self._plan_start(group, readable)
+        is_unknown = len(plan.offsets) == sum(topic.partitions for topic in readable.values())
+        return plan.skipped if is_unknown else 0
 
     async def _expected_start(self, group: str, topics: Sequence[str]) -> Mapping[PartitionId, int]:
         """Return where a new group will start, because the history that it skips is no backlog."""

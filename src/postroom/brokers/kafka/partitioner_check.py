@@ -1,4 +1,4 @@
-"""Sample a topic's keys, to warn if the configured partitioner would move them.
+"""Sample a topic's keys, to find out whether the configured partitioner would move them.
 
 `topology` and `doctor` read the newest 500 records of up to 32 partitions, without joining a group.
 Postroom's own records count only if the sample has no others. If the sample has fewer than 20 keys
@@ -6,9 +6,8 @@ of other producers, the oldest 500 records are read too. The comparison allows f
 partition count, so after several increases no partitioner may fit. The commands also warn if none
 fits, if there are too few keys, or if they may not read the topic.
 
-A relay compares before its first publish to a topic, and logs to `postroom.kafka`: a mismatch as a
-warning, and a failure to compare at INFO. All comparisons of a process together delay publishing by
-at most a second, and then continue in the background.
+Unless the URL names a partitioner, a relay compares before its first keyed record of a topic, and
+refuses such records if exactly one other partitioner fits. If it cannot tell, it publishes.
 """
 
 import asyncio
@@ -34,15 +33,14 @@ from postroom.brokers.kafka.partitioners import (
 )
 from postroom.brokers.kafka.scan import record_batches
 from postroom.brokers.kafka.topics import Topic
-from postroom.errors import BrokerUnavailable
+from postroom.errors import BrokerUnavailable, RefusedForNow
 
 _log = get_logger("postroom.kafka")
 _MAX_PARTITIONS = 32
 _MAX_RECORDS = 500
 """From each end of a topic."""
 _MAX_KEY_BYTES = 1024
-_MAX_DELAY = 1.0
-"""Seconds by which all checks together may delay publishing."""
+_THREADS = 4
 _SAMPLING = {
     # An open transaction would hide the records after it.
     "isolation.level": "read_uncommitted",
@@ -58,16 +56,16 @@ class _Placement(NamedTuple):
 
 
 class PartitionerCheck:
-    """Reads topics in its own thread, one at a time, without joining a group."""
+    """Reads topics in its own threads, without joining a group."""
 
     def __init__(self, consumer_config: Mapping[str, Any], timeout: float) -> None:
         """Spend about `timeout` seconds at most on a topic."""
         self._config = {**consumer_config, **_SAMPLING}
         self._partitioner = consumer_config.get("partitioner", DEFAULT_PARTITIONER)
         self._timeout = timeout
-        self._thread = ThreadPoolExecutor(1, thread_name_prefix="postroom-kafka-sample")
-        self._checks: dict[str, Future[None]] = {}
-        self._delay_left = _MAX_DELAY
+        self._thread = ThreadPoolExecutor(_THREADS, thread_name_prefix="postroom-kafka-sample")
+        self._is_chosen = "partitioner" in consumer_config
+        self._checks: dict[str, Future[Comparison]] = {}
         self._is_closed = False
 
     async def close(self) -> None:
@@ -79,27 +77,35 @@ class PartitionerCheck:
         """Compare a sample of the topic with the configured partitioner."""
         return await asyncio.wrap_future(self._thread.submit(self._compare, topic))
 
-    async def warn_once(self, topics: Iterable[Topic], max_wait: float) -> None:
-        """Log a warning for each new topic whose keys would move; a slow check logs it later."""
-        running = []
+    async def refusals(self, topics: Iterable[Topic], max_wait: float) -> dict[str, RefusedForNow]:
+        """Return the topics whose keys would move. Raises BrokerUnavailable until that is known."""
+        checks = {}
         for topic in topics:
-            if topic.partitions == 1 or self._is_closed:
-                continue
-            if topic.name not in self._checks:
-                self._checks[topic.name] = self._thread.submit(self._log_result, topic)
-            if self._delay_left > 0 and not self._checks[topic.name].done():
-                running.append(asyncio.wrap_future(self._checks[topic.name]))
-        if running:
-            started_at = time.monotonic()
-            await asyncio.wait(running, timeout=min(max_wait, self._delay_left))
-            self._delay_left -= time.monotonic() - started_at
+            if topic.partitions > 1 and not (self._is_chosen or self._is_closed):
+                if topic.name not in self._checks:
+                    self._checks[topic.name] = self._thread.submit(self._compare_and_log, topic)
+                checks[topic.name] = self._checks[topic.name]
+        if running := [asyncio.wrap_future(check) for check in checks.values() if not check.done()]:
+            await asyncio.wait(running, timeout=max_wait)
+        if slow := [name for name, check in checks.items() if not check.done()]:
+            raise BrokerUnavailable(f"still comparing the partitioner with the topic {slow[0]}")
+        return {
+            name: RefusedForNow(
+                f"topic {name}: {check.result().text}. To publish anyway, set "
+                f"partitioner={DEFAULT_PARTITIONER}",
+                count_attempt=False,
+            )
+            for name, check in checks.items()
+            if check.result().better_partitioner
+        }
 
-    def _log_result(self, topic: Topic) -> None:
+    def _compare_and_log(self, topic: Topic) -> Comparison:
         comparison = self._compare(topic)
-        if comparison.moves_keys:
+        if comparison.moves_keys and not comparison.better_partitioner:
             _log.warning("topic %s: %s", topic.name, comparison.text)
         elif comparison.is_inconclusive and not self._is_closed:
             _log.info("topic %s: %s", topic.name, comparison.text)
+        return comparison
 
     def _compare(self, topic: Topic) -> Comparison:
         if topic.partitions == 1:

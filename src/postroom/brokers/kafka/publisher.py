@@ -17,7 +17,7 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from dataclasses import dataclass
 from itertools import groupby
-from typing import Any, NamedTuple, Self
+from typing import Any, NamedTuple, Self, TypeGuard
 
 from confluent_kafka import KafkaError
 
@@ -47,7 +47,7 @@ _COMPRESSIBLE = 64 * 2**20
 _TOO_LARGE = frozenset({KafkaError.MSG_SIZE_TOO_LARGE, KafkaError.RECORD_LIST_TOO_LARGE})
 _SENDING, _RETURNING = 0.9, 0.97
 """The fractions of the timeout at which sending stops, and at which the call returns."""
-_CHECKING = 0.1
+_CHECKING = 0.5
 """The fraction of the remaining time for which a call may wait for the partitioner check."""
 _IDLE_AFTER = 10.0
 """Seconds without a call after which the next one reads the partition counts again."""
@@ -140,13 +140,13 @@ class Publisher:
             topics = await self._topics.describe_topics(names, deadline.sending - time.monotonic())
             writable = [topic for topic in topics.values() if isinstance(topic, Topic)]
             self._follow_partitions(writable)
-            await self._check_partitioner(writable, deadline)
+            checked = await self._check_partitioner(records, writable, deadline)
         except BrokerUnavailable as error:
             return [error] * len(records)
         limits = {topic.name: topic.limit or _UNLIMITED for topic in writable}
         results = BatchResults(keys)
         todo = []
-        for position, (record, key) in enumerate(zip(records, keys, strict=True)):
+        for position, (record, key) in enumerate(zip(checked, keys, strict=True)):
             if results.stopped and results.skip_if_stopped(position):
                 continue
             if isinstance(record, Record) and (
@@ -188,13 +188,21 @@ class Publisher:
                     producer.broken = True
                     self._release(producer)
 
-    async def _check_partitioner(self, writable: list[Topic], deadline: Deadline) -> None:
+    async def _check_partitioner(
+        self, records: Sequence[Record | RefusedForGood], writable: list[Topic], deadline: Deadline
+    ) -> Sequence[Record | BrokerError]:
+        """Return the records, with a refusal in place of each whose key would move."""
         if self._partitioner_check is None:
-            return
+            return records
+        names = {record.topic for record in records if _is_hashed(record)}
         max_wait = _CHECKING * (deadline.sending - time.monotonic())
-        await self._partitioner_check.warn_once(writable, max_wait)
+        keyed = [topic for topic in writable if topic.name in names]
+        refusals = await self._partitioner_check.refusals(keyed, max_wait)
         if self._stopped.is_set():
             raise BrokerUnavailable(CLOSED)
+        if not refusals:
+            return records
+        return [refusals.get(one.topic, one) if _is_hashed(one) else one for one in records]
 
     async def _send_until(
         self, todo: Sequence[_Item], results: BatchResults, deadline: Deadline, batch_bytes: int
@@ -353,10 +361,15 @@ class Publisher:
             producer.destroy()
 
 
+def _is_hashed(record: Record | RefusedForGood) -> TypeGuard[Record]:
+    """Return whether the partitioner places the record by its key."""
+    return isinstance(record, Record) and bool(record.key) and record.partition < 0
+
+
 def _precheck(
-    record: Record | RefusedForGood, topics: Mapping[str, Topic | BrokerError]
+    record: Record | BrokerError, topics: Mapping[str, Topic | BrokerError]
 ) -> BrokerError | None:
-    if isinstance(record, RefusedForGood):
+    if isinstance(record, BrokerError):
         return record
     topic = topics[record.topic]
     if isinstance(topic, BrokerError):

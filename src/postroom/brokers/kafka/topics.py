@@ -22,6 +22,7 @@ _SLICE = 0.05
 _ANY_TOPIC = "__consumer_offsets"
 """The topic that `ping` asks about. Any reply will do, even if it is missing or forbidden."""
 _MAX_MESSAGE_BYTES = "max.message.bytes"
+_REPLICAS = 3
 _CACHE_TTL = 60.0
 """Seconds for which topic metadata is cached."""
 _UNRESPONSIVE_AFTER = 3.0
@@ -212,6 +213,14 @@ class TopicAdmin:
             made[name] = await self._await_result(client, future, 12)
         return made
 
+    async def replication(self, timeout: float) -> int:
+        """Return the replication factor for new topics; -1 for the broker's default."""
+        try:
+            return await asyncio.to_thread(_replication, self._config, timeout)
+        except KafkaException as error:
+            clear_frames(error.__traceback__)  # they refer to the client
+            raise BrokerUnavailable(describe(error_of(error))) from error
+
     async def count_members(self, group: str, timeout: float) -> int:
         """Return the number of a group's members; 0 if it cannot be described.
 
@@ -369,6 +378,20 @@ class TopicAdmin:
         else:
             client.failed()
         return error
+
+
+def _replication(config: Mapping[str, Any], timeout: float) -> int:
+    """Kafka's default is one replica, even in a cluster."""
+    admin = AdminClient(dict(config))  # of its own, because `close` cannot interrupt this call
+    brokers = list(admin.list_topics(timeout=timeout).brokers)
+    if len(brokers) <= 1:
+        return -1
+    resource = ConfigResource(ResourceType.BROKER, str(brokers[0]))
+    with suppress(KafkaException, KeyError):  # this needs a permission on the cluster
+        settings = admin.describe_configs([resource], request_timeout=timeout)[resource].result()
+        if int(settings["default.replication.factor"].value) > 1:
+            return -1
+    return min(len(brokers), _REPLICAS)
 
 
 def is_missing(answer: Topic | BrokerError) -> bool:

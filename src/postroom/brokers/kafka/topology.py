@@ -118,7 +118,7 @@ def parts(
         count = _DEAD_LETTER_PARTITIONS if name in dead else partitions
         how = [
             f"{count} partitions" if count else "the broker's number of partitions",
-            f"{replication} replicas" if replication else "the broker's number of replicas",
+            f"{replication} replicas" if replication else "replicated in a cluster",
             *(f"{key}={value}" for key, value in settings.items()),
         ]
         found.append(TopologyPart(kind="topic", name=name, detail=", ".join(how)))
@@ -148,6 +148,7 @@ async def create(
                 f"the topic {name} has {answer.partitions} partitions, not {partitions}; adding "
                 "partitions would reorder keys, so change the option partitions instead"
             )
+    replication = replication or (await topics.replication(timeout) if missing else -1)
     for dead in (False, True):
         some = {name: how for name, how in missing.items() if bool(how) is dead}
         if dead and some:
@@ -159,7 +160,7 @@ async def create(
         made = await topics.create(
             some,
             partitions=_DEAD_LETTER_PARTITIONS if dead else partitions or -1,
-            replication=replication or -1,
+            replication=replication,
         )
         for name, error in made.items():
             if error is not None and error.code() != KafkaError.TOPIC_ALREADY_EXISTS:

@@ -1,19 +1,24 @@
 """Detect setup mistakes that lose or reorder messages; used at run time and by `doctor`."""
 
 import asyncio
-from collections.abc import Iterator
+from collections.abc import Collection, Iterator
+from datetime import timedelta
 from functools import partial
 
 from postroom._internal.patterns import is_misspelled_pattern, is_pattern, matches_pattern
 from postroom._observers import Observers
-from postroom.broker import SourceReader, Subscriber
+from postroom.abilities.gap_log import accepted_losses, is_accepted
+from postroom.broker import Compacting, ExpiringPositions, SourceReader, Subscriber
 from postroom.consumer.derived import subscribes_to
 from postroom.consumer.failures import warning
 from postroom.consumer.options import ConsumerOptions
 from postroom.consumer.topics import keyed_types
+from postroom.consumer.versions import IgnoreStale
 from postroom.diagnostics import Problem, SubscriptionChecker
+from postroom.errors import BrokerUnavailable, SettingsError, StoreError, StoreUnavailable
 from postroom.message import declared_types
 from postroom.route import Routes
+from postroom.store import Store
 
 _REBIND_SECONDS = 15.0
 
@@ -77,8 +82,59 @@ def _missed_topics(options: ConsumerOptions, pattern: str) -> list[str]:
     return sorted(topic for topic in topics if topic and not subscribes_to(options, prefix + topic))
 
 
+async def refusal(
+    options: ConsumerOptions, broker: object, accept_losses: Collection[str]
+) -> Problem | None:
+    """Return why it must not subscribe. Raises BrokerUnavailable and StoreUnavailable."""
+    return (
+        split_keys(options, broker)
+        or await _compacted(options, broker, accept_losses)
+        or await _forgotten_position(options, broker)
+    )
+
+
+async def _compacted(
+    options: ConsumerOptions, broker: object, accept_losses: Collection[str]
+) -> Problem | None:
+    if not isinstance(broker, Compacting) or isinstance(options.versions, IgnoreStale):
+        return None
+    topics = [topic for topic in options.topics if not is_accepted(topic, accept_losses)]
+    if not (topics and (compacted := await broker.compacted(topics))):
+        return None
+    return Problem(
+        problem=f"the broker compacts {', '.join(compacted)}: it keeps only the newest message of "
+        "each key, and a consumer that was down misses the others",
+        fix="set cleanup.policy=delete there or, if only a key's newest message matters, add "
+        f"accept_losses = {list(compacted)} to [health] in the settings",
+    )
+
+
+async def _forgotten_position(options: ConsumerOptions, broker: object) -> Problem | None:
+    store = options.store
+    if options.source.start != "latest":
+        return None
+    if not (isinstance(broker, ExpiringPositions) and isinstance(store, Store)):
+        return None
+    # The inbox first: a peer that starts meanwhile stores its position before any inbox row.
+    try:
+        inboxes = await store.inboxes(window=timedelta(days=1))
+    except StoreError as error:
+        if isinstance(error, StoreUnavailable):
+            raise
+        return None  # the mode `broker` works without a readable store
+    if all(inbox.consumer != options.name for inbox in inboxes):
+        return None
+    if not (skipped := await broker.skipped_at_start(options.topics, group=options.group)):
+        return None
+    return Problem(
+        problem="it has handled messages before, but the broker has no position for its group, "
+        f'and start="latest" would skip {skipped} of the retained messages',
+        fix="set the `start` of its Source to a time before it stopped, or to now to skip them",
+    )
+
+
 def split_keys(options: ConsumerOptions, broker: object) -> Problem | None:
-    """Return why the consumer is refused, if a default topic would reorder the keys of a field."""
+    """Return the problem if a default topic would reorder the keys of a field."""
     source, features = options.source, getattr(broker, "features", None)
     if features is None or features.ordered_across_topics or not features.ordered_by_key:
         return None
@@ -114,8 +170,17 @@ class SubscriptionChecks:
         self._reported: set[Problem] = set()
 
     async def before_subscribing(self) -> tuple[str, ...]:
-        """Add missing topics to the group if permitted; return why some may still be missing."""
+        """Add missing topics to the group if permitted; return why some may still be missing.
+
+        Raises SettingsError if the consumer would lose or reorder messages.
+        """
         options = self._options
+        try:
+            refused = await refusal(options, self._broker, accepted_losses.get())
+        except StoreUnavailable as error:
+            raise BrokerUnavailable(error.reason) from error  # pauses and subscribes again
+        if refused:
+            raise SettingsError(f"consumer {options.name}: {refused.problem}; {refused.fix}")
         issues = list(unsupported_names(options, self._broker))
         if isinstance(broker := self._broker, SubscriptionChecker):
             issues += await broker.check_subscription(options.group, options.topics, repair=True)

@@ -14,7 +14,7 @@ from postroom.consumer.derived import introduce_consumer, stalled_after
 from postroom.consumer.handler_functions import is_async
 from postroom.consumer.receiving.ack import Acknowledger
 from postroom.consumer.receiving.catch_up import CatchUp
-from postroom.consumer.receiving.checks import SubscriptionChecks, split_keys
+from postroom.consumer.receiving.checks import SubscriptionChecks
 from postroom.consumer.receiving.delivery import (
     DeliveryProcessor,
     StoreFirstWriter,
@@ -27,7 +27,6 @@ from postroom.consumer.receiving.stalls import StallMonitor
 from postroom.errors import (
     BrokerUnavailable,
     CodecUnavailable,
-    SettingsError,
     StoreError,
     StoreUnavailable,
 )
@@ -85,8 +84,6 @@ class Subscription:
         `prepare` runs before the first subscription, once the database can be used.
         """
         introduce_consumer(self._options, broker)
-        if split := split_keys(self._options, broker):
-            raise SettingsError(f"consumer {self._consumer}: {split.problem}; {split.fix}")
         checks = SubscriptionChecks(self._options, broker, self._observers)
         reason = await unless_stopped(self._probe(), stop)
         if reason is not None:

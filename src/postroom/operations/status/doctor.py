@@ -390,7 +390,6 @@ class Checker:
             name, broker, topics, settings.retention, self._pruned_before(consumers)
         )
         yield await broker_checks.unlimited_retention(name, broker, topics, settings.retention)
-        yield await broker_checks.compacted(name, broker, topics)
         note, readable = None, not self._passive or can_browse(broker)
         old_letters = broker_checks.old_letters(broker, settings.retention, self._pruned_before())
         route_check = RouteCheck(
@@ -407,7 +406,10 @@ class Checker:
         for check in (
             _missing_queues(broker, consumers),
             third_party.missing_resources(name, broker, consumers),
-            *(consumer_checks.subscription(consumer, broker) for consumer in consumers),
+            *(
+                consumer_checks.subscription(consumer, broker, settings.health.accept_losses)
+                for consumer in consumers
+            ),
             diagnosed(about, broker),
             route_check.findings(name, broker),
             own_topology(name, broker, routes_in_use),
