@@ -15,6 +15,7 @@ from bench.testbed import Bench
 _BATCH = Workload(batch=100, messages=16_000)
 CONSUMERS = {
     "Postroom": Workload(),
+    "Postroom default": Workload(is_default=True, concurrency=1, messages=1_200),
     "Postroom batch=100": _BATCH,
     "Postroom sync": Workload(stack="sync"),
     "Postroom sync batch=100": replace(_BATCH, stack="sync"),
@@ -29,6 +30,7 @@ CONSUMERS = {
     "baseline batch=100": replace(_BATCH, is_baseline=True),
 }
 _COMPARISONS = (
+    ("RabbitMQ", "Postroom default", "FastStream one at a time", 1),
     ("RabbitMQ", "Postroom", "FastStream one at a time", None),
     ("RabbitMQ", "Postroom", "FastStream unordered", 1),
     ("RabbitMQ", "Postroom", "baseline", 1),
@@ -37,12 +39,16 @@ _COMPARISONS = (
     ("RabbitMQ", "Postroom sync batch=100", "Postroom sync", 5),
     ("RabbitMQ", "Postroom Django batch=100", "Postroom Django", 5),
     ("RabbitMQ", "Postroom Django on_batch", "Postroom Django", None),
+    ("RabbitMQ with a wait", "Postroom default", "FastStream one at a time", 1),
     ("RabbitMQ with a wait", "Postroom", "FastStream one at a time", 4),
     ("RabbitMQ with a wait", "Postroom", "FastStream unordered", None),
+    ("Kafka", "Postroom default", "FastStream per partition", 1),
     ("Kafka", "Postroom", "FastStream per partition", None),
     ("Kafka", "Postroom", "baseline", 1),
     ("Kafka", "Postroom batch=100", "FastStream batches", None),
     ("Kafka", "Postroom batch=100", "Postroom", 5),
+    ("Kafka with a wait", "Postroom default", "FastStream one at a time", 1),
+    ("Kafka with a wait", "Postroom default", "FastStream per partition", None),
     ("Kafka with a wait", "Postroom", "FastStream one at a time", 4),
     ("Kafka with a wait", "Postroom", "FastStream per partition", 4),
 )

@@ -38,6 +38,9 @@ def measure(bench: Bench) -> Iterator[Result]:
             cases[f"{scenario}, baseline"] = partial(drain, bench, "Postroom", earlier)
             comparisons.append(Comparison(ours, f"{scenario}, baseline", 1))
         cases[ours] = partial(drain, bench, "Postroom", workload)
+        if not workload.is_empty:  # calls without a transaction are parallel by default
+            default = replace(workload, is_default=True)
+            cases[f"{ours} default"] = partial(drain, bench, "Postroom", default)
         for peer in peers:
             cases[f"{scenario}, {peer}"] = partial(drain, bench, peer, workload)
             comparisons.append(Comparison(ours, f"{scenario}, {peer}"))

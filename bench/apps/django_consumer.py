@@ -18,7 +18,7 @@ def _bill_all(orders: Sequence[Order]) -> None:
 
 workload = Workload.from_environment()
 message(workload.topic, key="order_id")(Order)
-billing = DjangoConsumer(workload.topic, batch=workload.batch)
+billing = DjangoConsumer(workload.topic, **workload.options)
 if workload.is_bulk:
     billing.on_batch(Order)(_bill_all)
 else:

@@ -8,6 +8,7 @@ from bench.apps.task_bodies import engine, is_sync, work, work_async, workload
 from postroom import AsyncContext, Context, Postroom
 
 app = Postroom.from_engine(engine)
+app.consumer("tasks", broker=None, **workload.options)
 
 
 def _insert(context: Context[Session], number: int) -> None:

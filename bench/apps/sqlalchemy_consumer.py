@@ -14,7 +14,7 @@ workload = Workload.from_environment()
 is_sync = workload.stack == "sync"
 engine = sync_engine(workload) if is_sync else async_engine(workload)
 app = Postroom.from_engine(engine, broker=workload.broker)
-billing = app.consumer(workload.topic, batch=workload.batch, concurrency=workload.concurrency)
+billing = app.consumer(workload.topic, **workload.options)
 
 
 def _bill(order: Order, context: Context[Session]) -> None:

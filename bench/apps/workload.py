@@ -4,7 +4,7 @@ import json
 import os
 from collections.abc import Iterator
 from dataclasses import asdict, dataclass
-from typing import TYPE_CHECKING, Literal, Self
+from typing import TYPE_CHECKING, Any, Literal, Self
 
 if TYPE_CHECKING:
     from postroom import Message, Route
@@ -35,6 +35,8 @@ class Workload:
     """Seconds for which the handler sleeps."""
     batch: int = 1
     concurrency: int = 8
+    is_default: bool = False
+    """Whether Postroom's consumer has no `concurrency`."""
     processes: int = 1
     partitions: int = 0
     is_bulk: bool = False
@@ -55,6 +57,12 @@ class Workload:
     def as_environment(self) -> dict[str, str]:
         """Return the variables for `from_environment`."""
         return {_VARIABLE: json.dumps(asdict(self))}
+
+    @property
+    def options(self) -> dict[str, Any]:
+        """The options of Postroom's consumer."""
+        concurrency = {} if self.is_default else {"concurrency": self.concurrency}
+        return {"batch": self.batch, **concurrency}
 
     @property
     def queue(self) -> str:
