@@ -20,7 +20,6 @@ from postroom.store import inbox_route
 from tests.sweep.checker import LEASE, MAX_ATTEMPTS, NOTICE, PATIENCE, RETRY_AFTER
 from tests.sweep.faults import process
 from tests.sweep.foreign import foreign_options, with_codec
-from tests.sweep.history import CONSUMER_OPTIONS
 from tests.sweep.journal import Run
 from tests.sweep.lanes import lane_for
 from tests.sweep.plan import TASKS
@@ -138,9 +137,6 @@ def _consumer(world, plan, routes, declare):
     options = dict(plan.options)
     options["versions"] = _VERSIONS.get(options["versions"])
     options["rate_limit"] = options["rate_limit"] and f"{options['rate_limit']}/s"
-    for name in ("on_failover", "derive_ids"):  # the simulation also runs on older releases
-        if options[name] == CONSUMER_OPTIONS[name][0]:
-            del options[name]
     if not may_time_out(world, plan.handler["transaction"] or plan.is_mixed):
         options["timeout"] = None
         options.pop("time_limit", None)
@@ -312,7 +308,8 @@ class _Handler:
 
         # With the key, a derived id differs in each run, and cannot hide a repeated effect.
         await put(Effect(run.consumer, run.label), key=f"run-{number}")
-        if self._plan.options["derive_ids"]:
+        derives_by_default = not run.is_call and self._plan.handler["inbox"]
+        if self._plan.options["derive_ids"] or (derives_by_default and not self._plan.is_mixed):
             (follow_up,) = await put(Effect("next service", run.label))
             run.follow_up_id = follow_up.id
         if self._world.plan.unique:

@@ -680,10 +680,10 @@ class _ConsumerRules:
             if self._is_expired(put, run):
                 yield f"started after its expiry: {run.label} in {self._name}"
             running = [other for other in self._runs[:index] if other.ended > run.began]
-            if (
-                sum(other.process == run.process for other in running)
-                >= self._options["concurrency"]
-            ):
+            beside = [other for other in running if other.process == run.process]
+            concurrency = self._options["concurrency"]
+            transactions = sum(not other.is_call for other in (run, *beside))
+            if len(beside) >= (concurrency or 8) or (concurrency is None and transactions > 1):
                 yield f"over the concurrency: {self._name} at {run.began:.1f} s"
             for other in running:
                 other_put = self._puts.get(other.label)

@@ -20,10 +20,10 @@ CONSUMER_OPTIONS = {
     "mode": ("direct", "store-first", "broker"),
     "timeout": (None, 9),
     "on_dead": ("continue", "park"),
-    "derive_ids": (False, True),
+    "derive_ids": (None, True),
     "on_failover": ("continue", "pause"),
     "versions": (None, "ignore-stale", "park-gaps"),
-    "concurrency": (8, 1, 2),
+    "concurrency": (8, None, 2),
     "batch": (1, 4),
     "prefetch": (None, 2, 6),
     "starts": (3, 2, 4),
@@ -34,7 +34,7 @@ CONSUMER_OPTIONS = {
 }
 RELAY_OPTIONS = {"batch": (500, 1, 4), "overlap": (2, 1)}
 HANDLER_OPTIONS = {"transaction": (True, False), "inbox": (True, False), "timeout": (None, 8)}
-"""The first value of each option is its default, and is chosen more often."""
+"""The first value of each option is chosen more often."""
 BEHAVIOURS = (
     *("fails-once", "fails", "fatal", "retry-after", "ignored"),
     *("hangs-once", "kills-once", "kills"),

@@ -40,6 +40,7 @@ async def run(config: ProcessConfig, journal: Journal, trigger: Trigger) -> None
             begin=access.begin,
             store=store,
             mode=config.mode,
+            concurrency=8 if config.consumer == "billing" else None,  # both ways are covered
             ordered=config.ordered,
             routes=shop.routes(config.env.broker.topic),
             retry=_retries(config),

@@ -61,7 +61,6 @@ async def run_service(config: ProcessConfig, journal: Journal, _: Trigger) -> No
             store=store,
             mode=config.mode,
             versions=ParkGaps() if config.park_gaps else None,
-            derive_ids=True,
             on_failover=config.on_failover,
             routes=shop.routes(config.env.broker.topic),
             observers=(journal.observe,),
