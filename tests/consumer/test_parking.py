@@ -8,6 +8,7 @@ from postroom import Backoff, Context, RetryPolicy, State, events
 from postroom.abilities.tasks import TICK
 from postroom.consumer import Consumer
 from postroom.consumer.derived import failure_policy
+from postroom.operations import Operations
 from postroom.stores.memory import MemoryStore
 from tests.consumer.conftest import OrderPlaced, numbers
 from tests.support.consuming import failing, rows
@@ -70,7 +71,7 @@ async def test_a_call_that_another_replaces_blocks_nothing(app, kind):
     task = app.periodic("0 0 1 1 *", retry=ONCE)(work) if kind == "periodic" else None
     task = task or app.task(retry=ONCE)(work)
     if kind == "hook":
-        task.on_failure(lambda error: None)
+        task.on_failure(lambda _error: None)
     options = {
         "hook": {"key": "order-7"},
         "debounce": {"unique": "order-7", "unique_for": "until_start"},
@@ -100,3 +101,28 @@ def test_a_tick_has_fewer_attempts_than_other_calls(app):
     ]
 
     assert [policy.retry.max_attempts for policy in policies] == [10, 25]
+
+
+async def test_status_names_the_dead_letter_and_the_command_that_frees_its_key(app):
+    failures = [RuntimeError("once")]
+
+    @app.task(retry=ONCE, key="order")
+    def ship(context: Context, order: int, step: str):
+        del order
+        if failures:
+            raise failures.pop()
+        write(context, step)
+
+    with app.begin() as session:
+        (first,) = ship.defer(session, 7, "packed")
+        ship.defer(session, 7, "shipped")
+    await run_all(app, until_only=(State.DEAD, State.HELD))
+
+    async with app:
+        status = await Operations(app).status()
+
+    assert (
+        f"consumer tasks: key 7 is blocked by the dead letter {first.id} (discard it, or fix its "
+        f"cause and run: postroom dead replay --from tasks {first.id})"
+    ) in status.problems
+    assert effects(app) == []

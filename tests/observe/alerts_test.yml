@@ -21,6 +21,22 @@ tests:
               runbook: guides/runbook.md#postroomdeadletters
       - {eval_time: 4m, alertname: PostroomDeadLetters}
 
+  - name: the dead letter that blocks a key is named
+    interval: 1m
+    input_series:
+      - {series: 'postroom_dead_letters{consumer="billing"}', values: 3x3}
+      - {series: 'postroom_blocking_dead_letter{consumer="billing",message_id="m-7"}', values: 1x3}
+      - {series: 'postroom_blocking_dead_letter{consumer="audit",message_id="m-1"}', values: 1x3}
+    alert_rule_test:
+      - eval_time: 2m
+        alertname: PostroomDeadLetters
+        exp_alerts:
+          - exp_labels: {severity: warning, consumer: billing}
+            exp_annotations:
+              summary: "Dead letters of billing: 3. m-7 blocks its key until `postroom dead replay` or `postroom dead discard`"
+              command: postroom dead groups
+              runbook: guides/runbook.md#postroomdeadletters
+
   - name: a message gets old without a relay, in one of two outboxes
     interval: 1m
     input_series:

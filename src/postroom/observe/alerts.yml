@@ -13,7 +13,12 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: "Dead letters of {{ $labels.route }}{{ $labels.consumer }}: {{ $value }}"
+          summary: >-
+            Dead letters of {{ $labels.route }}{{ $labels.consumer }}: {{ $value }}
+            {{- with printf "postroom_blocking_dead_letter{outbox=%q,route=%q,consumer=%q}"
+            $labels.outbox $labels.route $labels.consumer | query }}.
+            {{ first . | label "message_id" }} blocks its key until `postroom dead replay` or
+            `postroom dead discard`{{ end }}
           command: postroom dead groups
           runbook: guides/runbook.md#postroomdeadletters
 

@@ -80,6 +80,12 @@ DEAD_LETTERS_AGE = _metric(
     "Longest wait of a dead letter.",
     seconds=True,
 )
+BLOCKING_DEAD_LETTER = _metric(
+    "gauge",
+    "blocking_dead_letter",
+    "route consumer message_id",
+    "1 for the oldest dead letter that blocks a key.",
+)
 HELD_KEYS = _metric(
     "gauge", "held_keys", "route consumer", "Blocked keys, whose later messages are held."
 )

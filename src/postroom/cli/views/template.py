@@ -150,8 +150,8 @@ topic = "shop.orders"
 # topic = "everything"
 # The broker above, or one of [brokers]:
 # broker = "default"
-# After a dead message, the later ones of its key "continue", or "park" until an operator acts:
-# on_dead = "continue"
+# After a dead message, the later ones of its key "park" until an operator acts, or "continue":
+# on_dead = "park"
 # Count a message as sent when the broker drops it because its topic has no subscriber:
 # allow_no_subscribers = false
 # Faster, but loses the order of a key when part of a batch is refused:
@@ -169,9 +169,9 @@ topic = "shop.orders"
 # Publish in the CloudEvents format too, with this source:
 # cloudevents = "https://example.com/shop"
 # [routes.retry]
-# max_attempts = 10
+# max_attempts = 25
 # initial = "1s"
-# maximum = "5m"
+# maximum = "1h"
 # factor = 2.0
 # jitter = 0.2
 """

@@ -167,6 +167,8 @@ class _Values:
         self._age(metrics.OUTBOX_AGE, (name,), route.oldest_at)
         self._dead((name, "", ""), route.counts[State.DEAD], route.dead_since)
         self.add(metrics.HELD_KEYS, (name, ""), route.blocked_keys)
+        for parked in route.parked[:1]:
+            self.add(metrics.BLOCKING_DEAD_LETTER, (name, "", parked.message_id), 1)
         self.add(metrics.RELAYS, (name,), len(relays))
         self.add(metrics.ROUTE_PAUSED, (name,), paused)
         self.add(metrics.OPERATOR_PAUSED, (name, ""), route.operator_pause is not None)
@@ -179,6 +181,8 @@ class _Values:
         self._age(metrics.INBOX_AGE, (name,), consumer.unlisted_since)
         self._dead(("", name, ""), consumer.counts[State.DEAD], consumer.dead_since)
         self.add(metrics.HELD_KEYS, ("", name), consumer.blocked_keys)
+        for parked in consumer.parked[:1]:
+            self.add(metrics.BLOCKING_DEAD_LETTER, ("", name, parked.message_id), 1)
         self.add(metrics.CONSUMER_PAUSED, (name,), consumer.paused)
         self.add(metrics.OPERATOR_PAUSED, ("", name), consumer.operator_pause is not None)
 

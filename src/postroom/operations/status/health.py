@@ -7,6 +7,7 @@ from datetime import timedelta
 
 from postroom._internal import shell
 from postroom._internal.clock import span
+from postroom._printable import printable
 from postroom.abilities.external import ReplicationStatus
 from postroom.abilities.reserved_rows import NO_HANDLER
 from postroom.app import Postroom
@@ -80,16 +81,12 @@ def find_problems(
     yield from schedule_findings(status)
     if (connector := replication(status.replication)) and connector.severity == "problem":
         yield with_code(ProblemCode.CONNECTOR_DOWN, connector)
-    local = [inbox for inbox in status.consumers if sources.inbox(inbox.name) is sources.main]
     for inbox in status.consumers:
         # No option selects the database of an unnamed consumer.
         home = sources.discovered.get(inbox.name)
         store = None if home is None else home.url or "URL"
         for finding in _consumer_problems(inbox, status, sources, limits):
             yield replace(finding, consumer=inbox.name, store=store)
-    if status.blocked_keys and (status.dead or any(inbox.counts[State.DEAD] for inbox in local)):
-        keys = counted(status.blocked_keys, "blocked key")
-        yield _problem(ProblemCode.DEAD_LETTERS, "", keys, "held", "list")
     for broker in status.brokers:
         yield from _queue_problems(status, broker, sources, limits)
         yield from _unread_topics(broker, sources)
@@ -172,6 +169,20 @@ def _because(
 ) -> StatusFinding:
     problem = f"{effect}, because {error}"
     return StatusFinding(code=code, about=about, problem=problem, quoted=error, route=route)
+
+
+def _parked_keys(
+    part: RouteStatus | ConsumerStatus, about: str, route: str, *options: str
+) -> Iterator[StatusFinding]:
+    for key, message_id in part.parked:
+        problem = f"key {printable(key)} is blocked by the dead letter {printable(message_id)}"
+        separator = ["--"] if message_id.startswith("-") else []
+        command = "dead", "replay", *options, *separator, shell.quote(message_id)
+        finding = _problem(ProblemCode.DEAD_LETTERS, about, problem, *command, route=route)
+        yield replace(finding, fix="discard it, or fix its cause and run")
+    if part.parked and (more := part.blocked_keys - len(part.parked)) > 0:
+        problem = counted(more, "more blocked key")
+        yield _problem(ProblemCode.DEAD_LETTERS, about, problem, "held", "list", *options)
 
 
 def _pause_findings(part: RouteStatus | ConsumerStatus, *arguments: str) -> Iterator[StatusFinding]:
@@ -264,13 +275,15 @@ def _outbox_problems(
             yield _problem(
                 ProblemCode.DEAD_LETTERS, about, f"{dead} dead", *command, route=route.name
             )
+            yield from _parked_keys(route, about, route.name, "--route", route.name)
         if route.operator_pause:
             yield from _pause_findings(route, "--route", route.name)
             continue
+        effect = "messages wait"
+        if route.blocked_keys and not route.parked:
+            effect += f" and block {counted(route.blocked_keys, 'key')}"
         for error in route.errors:
-            refused = _because(
-                ProblemCode.MESSAGES_REFUSED, about, "messages wait", error, route.name
-            )
+            refused = _because(ProblemCode.MESSAGES_REFUSED, about, effect, error, route.name)
             yield replace(refused, fix=_FIX_CAUSE, command=("retry", "--route", route.name))
         if route.oldest_at and (age := status.at - route.oldest_at) > limits.max_age:
             problem = f"the oldest unsent message has waited for {span(age)}"
@@ -300,15 +313,12 @@ def _consumer_problems(
 ) -> Iterator[StatusFinding]:
     now = status.at
     about, route = f"consumer {inbox.name}", inbox_route(inbox.name)
-    is_local = sources.inbox(inbox.name) is sources.main
     option = sources.consumer_option(inbox.name)
     yield from _pause_findings(inbox, inbox.name, *option)
     if dead := inbox.counts[State.DEAD]:
         command = "dead", "list", "--from", inbox.name, *option
         yield _problem(ProblemCode.DEAD_LETTERS, about, f"{dead} dead", *command, route=route)
-        if inbox.blocked_keys and not is_local:
-            keys = f"{counted(inbox.blocked_keys, 'blocked key')} in its database"
-            yield _problem(ProblemCode.DEAD_LETTERS, about, keys, "held", "list", *option)
+        yield from _parked_keys(inbox, about, route, "--from", inbox.name, *option)
     stored = sum(inbox.counts[state] for state in PENDING)
     if stored and not inbox.has_worker and (_is_due(inbox) or not limits.on_demand):
         are = f"{counted(stored, 'message')} {'are' if stored > 1 else 'is'}"

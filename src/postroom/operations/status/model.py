@@ -3,7 +3,7 @@
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 from datetime import datetime, timedelta
-from typing import Literal
+from typing import Literal, NamedTuple
 
 from postroom.abilities.external import ReplicationStatus
 from postroom.abilities.skip_advice import total_skips
@@ -24,6 +24,13 @@ _SAME_START = timedelta(seconds=5)
 """A stall report and a heartbeat that differ by less are about the same attempt."""
 
 
+class ParkedKey(NamedTuple):
+    """A key, and the dead letter that blocks it."""
+
+    key: str
+    message_id: str
+
+
 @dataclass(frozen=True, slots=True, kw_only=True)
 class RouteStatus:
     """The outbox rows of one route."""
@@ -38,6 +45,8 @@ class RouteStatus:
     dead_since: datetime | None = None
     """When the oldest dead message became dead."""
     blocked_keys: int = 0
+    parked: Sequence[ParkedKey] = ()
+    """The first few keys that dead letters block, oldest first."""
     operator_pause: Pause | None = None
     """Set from `postroom pause` until `resume`."""
 
@@ -62,6 +71,8 @@ class ConsumerStatus:
     dead_since: datetime | None = None
     """When the oldest dead message became dead."""
     blocked_keys: int = 0
+    parked: Sequence[ParkedKey] = ()
+    """The first few keys that dead letters block, oldest first."""
     pause_reason: str | None = None
     """Why it is `paused`, if it has reported that."""
     handling_since: datetime | None = None

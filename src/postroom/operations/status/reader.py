@@ -12,6 +12,7 @@ from typing import Any
 
 from postroom._internal.clock import LONGEST
 from postroom._internal.redact import redacted
+from postroom.abilities.browsing import Browsable
 from postroom.abilities.gap_log import GapLog
 from postroom.abilities.reserved_rows import lacks_handler, waits_without_failure
 from postroom.abilities.running_rows import is_handed_over
@@ -67,6 +68,7 @@ from postroom.operations.status.model import (
     BrokerStatus,
     ConsumerStatus,
     Overview,
+    ParkedKey,
     RouteStatus,
     Status,
 )
@@ -99,6 +101,7 @@ _SLOT = 0.25
 """Seconds after which a database that has not answered lets a monitor read the next one."""
 _SEARCHES = 4
 """How many unnamed groups are looked up at once; each needs a client and a thread."""
+_MAX_PARKED = 3
 _SAMPLED = 100
 """How many waiting messages of a route are read for their errors."""
 _MAX_ERRORS = 3
@@ -607,16 +610,33 @@ async def _route_status(
         # yet. Nor is a first failure, which is what retries are for.
         rows = [row for row in rows if row.blocks]
         rows = [row for row in rows if row.attempts != 1 or lacks_handler(row.error or "")]
+    blocked_keys = max(stats.blocked_by_route.get(route, 0) - len(running_keys), 0)
     due_since = stats.oldest_unsent_at if stats.due_since is None else stats.due_since
     return RouteStatus(
         name=route,
         counts=counts,
         oldest_at=due_since.get(route),
         dead_since=stats.dead_since.get(route),
-        blocked_keys=max(stats.blocked_by_route.get(route, 0) - len(running_keys), 0),
+        blocked_keys=blocked_keys,
+        parked=await _parked(store, route) if counts[State.DEAD] and blocked_keys else (),
         errors=tuple(sorted({first_line(row.error) for row in rows if row.error})[:_MAX_ERRORS]),
         operator_pause=pauses.get(route),
     )
+
+
+async def _parked(store: Store, route: str) -> tuple[ParkedKey, ...]:
+    """Return the oldest of the keys that dead letters block."""
+    dead = Query(states=(State.DEAD,), route=route)
+    if isinstance(store, Browsable):
+        places = await store.blocked_heads(dead, limit=_SAMPLED)
+        rows = await store.entries_at([place.seq for place in places])
+    else:
+        rows = await store.find(dead, limit=_SAMPLED)
+    parked: dict[str, str] = {}
+    for row in sorted(rows, key=lambda row: row.seq):
+        if row.state is State.DEAD and row.blocks and row.message.key is not None:
+            parked.setdefault(row.message.key, row.message.id)
+    return tuple(map(ParkedKey._make, parked.items()))[:_MAX_PARKED]
 
 
 async def _consumer_status(
