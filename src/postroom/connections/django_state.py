@@ -31,7 +31,8 @@ class _Watch:
 
     def execute(self, execute: Callable[..., Any], sql: object, *arguments: object) -> Any:
         if is_in_handler() and may_change_session(sql):
-            self.is_changed = True
+            # django-tenants sends its own search path again whenever its schema has changed.
+            self.is_changed |= not getattr(self._connection, "_setting_search_path", False)
         return execute(sql, *arguments)
 
     def connect(self) -> None:

@@ -15,6 +15,8 @@ from postroom.connections.sqlalchemy_sessions import INTERNAL, wrap_connect
 
 _CHANGED_BY = "postroom_changed_by"
 """The key in `Connection.info`, which a reconnect clears."""
+_has_changes: list[bool] = []
+"""Empty until a handler has changed a session; reading `info` would slow each connect."""
 _SERVERS = ("postgresql", "mysql", "mariadb", "mssql")
 
 
@@ -27,6 +29,7 @@ def _on_execute(_cursor: object, statement: str, *rest: Any) -> None:
     if run is not None and context is not None and not context.execution_options.get(INTERNAL):
         connection = context.root_connection
         if _can_reconnect(connection.engine):
+            _has_changes[:] = [True]
             connection.info[_CHANGED_BY] = run
 
 
@@ -39,7 +42,7 @@ def _can_reconnect(engine: Engine) -> bool:
 def _clean_connection(create: Callable[[Engine], Connection], engine: Engine) -> Connection:
     while True:
         connection = create(engine)
-        changed_by = connection.info.get(_CHANGED_BY)
+        changed_by = connection.info.get(_CHANGED_BY) if _has_changes else None
         if changed_by is None or (changed_by is current_check() and is_in_handler()):
             return connection
         connection.invalidate()

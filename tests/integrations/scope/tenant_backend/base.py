@@ -9,3 +9,11 @@ class DatabaseWrapper(base.DatabaseWrapper):
     def __init__(self, *arguments):
         super().__init__(*arguments)
         self.schema_name = "public"
+        self._setting_search_path = False
+
+    def _cursor(self, name=None):
+        cursor = super()._cursor(name)
+        self._setting_search_path = True
+        cursor.execute(f"set search_path = {self.schema_name}, public")
+        self._setting_search_path = False
+        return cursor
