@@ -78,13 +78,14 @@ class ServiceBusSuite(BrokerSuite):
             await _delete(_management, stage.topic + suffix)
 
     async def test_a_topic_without_groups_takes_messages_or_says_no(self, stage: Stage) -> None:
-        """A missing topic refuses messages; one without subscriptions drops them."""
+        """Messages are refused for a missing topic, and for one without subscriptions."""
         assert await stage.attempt(stage.message("a")) == [RefusedForNow]
         await stage.found(topics=[f"{stage.topic}-other"])
         assert isinstance(stage.broker, ServiceBusBroker)
         await stage.broker.drop_group("billing", [f"{stage.topic}-other"])
 
-        await stage.publish(stage.message("b", topic=f"{stage.topic}-other"))
+        message = stage.message("b", topic=f"{stage.topic}-other")
+        assert await stage.attempt(message) == [RefusedForNow]
 
 
 async def _problem(management: Management) -> str:
