@@ -125,6 +125,8 @@ class Route:
             )
         check_globs(f"route {self.name}", self.types)
         self._check_destination()
+        if self.pipelined_keys:  # later messages of a dead one's key may have been sent
+            object.__setattr__(self, "on_dead", "continue")
         if not self.external:
             return
         for option in ("at_most_once", "cloudevents", "per_outbox"):

@@ -44,7 +44,10 @@ maximum = "100ms"
 [[routes]]
 name = "parcels"
 types = ["shop.parcel-*"]
-on_dead = "park"
+
+[[routes]]
+name = "default"
+on_dead = "continue"
 """
 
 

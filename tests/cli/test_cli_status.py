@@ -104,10 +104,15 @@ def test_status_worries_about_what_nobody_consumes(shop: Shop) -> None:
     assert "(none)" not in shop.cli("status").out
 
 
-def test_status_says_where_blocked_keys_are_shown(shop: Shop) -> None:
-    shop.parcels("a")
+def test_status_names_three_blocked_keys_and_says_where_the_others_are_shown(shop: Shop) -> None:
+    for key in "abcde":
+        shop.parcels(key)
 
-    assert "1 blocked key (postroom held list)" in shop.cli("status", "--json").json["problems"]
+    problems = shop.cli("status", "--json").json["problems"]
+
+    named = [text.split()[3] for text in problems if "dead replay --route parcels" in text]
+    assert named == ["a", "b", "c"]
+    assert "route parcels: 2 more blocked keys (postroom held list --route parcels)" in problems
 
 
 ONE_ROUTE = 'store = "sqlite:///shop.db"\nbroker = "sqlite:///broker.db"\n'

@@ -315,7 +315,7 @@ async def test_different_dead_letters_that_get_one_id_are_reported_and_kept(simp
     await simple.consume(
         consumer_of(simple, on_dead="continue", **RULES | {"ids": ids.own}), until=simple.done(2)
     )
-    wrong = consumer_of(simple, **RULES | {"ids": ids.body("orderNumber")})
+    wrong = consumer_of(simple, on_dead="continue", **RULES | {"ids": ids.body("orderNumber")})
     operations = Operations(Postroom(Settings(), store=simple.store, broker=simple.broker))
 
     rehearsal = await operations.rehearse(consumers=[wrong])

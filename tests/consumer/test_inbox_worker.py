@@ -93,7 +93,7 @@ async def test_starts_are_counted_only_for_rows_stored_before_a_crash(billing, b
         write(billing, billing.store.start("billing", message_id, 1, most=3))
     await lease_and_die(billing)
 
-    async with running(billing, batch=batch):
+    async with running(billing, batch=batch, on_dead="continue"):
         await until(lambda: billing.stored() == 1)
         store(billing, orders(20, keys=4)[12:])
         await until(lambda: billing.stored() == 1)
@@ -244,7 +244,7 @@ async def test_a_key_waits_while_its_dead_letter_cannot_be_settled(billing, monk
     billing.invoke = lambda order, _: 1 / order.number
     store(billing, orders(3, keys=1))
 
-    async with running(billing, errors={ZeroDivisionError: "dead"}):
+    async with running(billing, errors={ZeroDivisionError: "dead"}, on_dead="continue"):
         await until(lambda: billing.stored() == 1)
 
     assert refusals == [[], []]

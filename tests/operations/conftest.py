@@ -12,7 +12,7 @@ async def system(tmp_path):
         store=f"sqlite:///{tmp_path}/shop.db?busy_timeout=50ms",
         broker=f"sqlite:///{tmp_path}/broker.db?busy_timeout=200ms&max_message_bytes=1000",
         brokers={"audit": f"sqlite:///{tmp_path}/audit.db?busy_timeout=200ms"},
-        routes=(Route(name="parcels", types=("parcel",), on_dead="park"),),
+        routes=(Route(name="parcels", types=("parcel",)), Route(on_dead="continue")),
     )
     events = []
     async with Postroom(settings, observers=[events.append]) as postroom:

@@ -131,7 +131,7 @@ RULES = {
     ),
     "blocked_inbox": (
         "degraded",
-        f"held list --consumer {PATH}",
+        f"dead replay --from billing --consumer {PATH}",
         "held_keys{consumer=billing}",
         True,
     ),

@@ -30,8 +30,8 @@ RETRY = RetryPolicy(
 PROBE = Backoff(initial=timedelta(milliseconds=200), maximum=timedelta(seconds=2), jitter=0)
 ROUTES = Routes(
     [
-        Route(name="go", types=("go",), retry=RETRY),
-        Route(name="park", types=("park",), retry=RETRY, on_dead="park"),
+        Route(name="go", types=("go",), retry=RETRY, on_dead="continue"),
+        Route(name="park", types=("park",), retry=RETRY),
         Route(name=PIPELINED, types=(PIPELINED,), retry=RETRY, pipelined_keys=True),
     ]
 )

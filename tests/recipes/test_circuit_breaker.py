@@ -25,7 +25,7 @@ def protected(billing, *, threshold=5, retry=SHORT):
         open_for=timedelta(seconds=2),
         clock=lambda: billing.count(events.ConsumerPaused),
     )
-    options = {"source": Source(), "probe": SHORT.backoff, "concurrency": 1}
+    options = {"source": Source(), "probe": SHORT.backoff, "on_dead": "continue"}
     consumer = replace(
         bare_consumer(billing, errors={CircuitOpen: "pause"}, **options), retry=retry
     )

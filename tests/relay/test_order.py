@@ -105,6 +105,7 @@ async def test_a_newcomer_waits_behind_the_head(stage: Stage) -> None:
 
 
 async def test_dead_under_continue_lets_the_key_go_on(stage: Stage) -> None:
+    stage.route = replace(stage.route, on_dead="continue")
     head, *rest = notes(3, "a")
     stage.commit(head, *rest)
     stage.broker.refuse_for_good(head.id)
@@ -117,7 +118,6 @@ async def test_dead_under_continue_lets_the_key_go_on(stage: Stage) -> None:
 
 
 async def test_dead_under_park_blocks_until_a_person_decides(stage: Stage) -> None:
-    stage.route = replace(stage.route, on_dead="park")
     head, *rest = notes(3, "a")
     stage.commit(head, *rest, note("b1", "b"))
     stage.broker.refuse_for_good(head.id, times=1)

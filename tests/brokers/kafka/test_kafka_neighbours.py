@@ -62,7 +62,7 @@ async def test_a_neighbours_record_is_dead_and_a_proxys_is_handled_once(kitchen)
     kitchen.send(kitchen.ordered, "o-2", b"encrypted once")
     kitchen.send(kitchen.ordered, "o-2", b"encrypted again")
 
-    async with kitchen.running(5):
+    async with kitchen.running(5, on_dead="continue"):
         await until(lambda: len(kitchen.handled) == 2)
 
     dead = kitchen.events_of(events.DeadLettered)

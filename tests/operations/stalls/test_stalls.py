@@ -443,7 +443,7 @@ PAUSES = {
 @on("sqlite-embedded", "postgresql-rabbitmq")
 @pytest.mark.parametrize("mode", ["store-first", "default"])
 async def test_a_message_that_keeps_pausing_its_consumer_is_named(shop, mode):
-    options = PAUSES | ({} if mode == "default" else {"mode": mode})
+    options = PAUSES | {"concurrency": 8} | ({} if mode == "default" else {"mode": mode})
     async with shop.deployed(options={"billing": options}, billing="paid") as app:
         operations = Operations(app)
         async with shop.running(app):

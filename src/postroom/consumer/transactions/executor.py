@@ -179,7 +179,7 @@ class Executor:
         if cause is not None:
             as_cause = scope.caused_by(cause)
         elif derives_ids(options):
-            as_cause = without_cause(options.name)
+            as_cause = without_cause(options.name, is_default=options.derive_ids is None)
         scope.runner = running_task_or_thread()
         hook_check = HookAwaitCheck(scope.runner)
         transaction = None

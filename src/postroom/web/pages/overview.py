@@ -219,6 +219,8 @@ def _reason(context: Context, finding: Finding, outbox: str | None = None) -> Re
     elif finding.store is None and finding.command[:1] == ("resume",):
         if context.can_act and (outbox or context.outbox or context.targets.names is None):
             url, finding = link("resume"), replace(finding, command=())
+    elif finding.store is None and finding.command[:2] == ("dead", "replay"):
+        url = link("held")
     elif finding.store is None and finding.command[1:2] == ("list",):
         url, finding = link(finding.command[0]), replace(finding, command=())
     text = redacted(replace(finding, problem=context.problem_of(finding)).sentence(outbox))
