@@ -33,7 +33,7 @@ MOVED_FROM = "postroom-moved-from"
 """The header with the first consumer of a moved message, for its idempotency keys and puts."""
 _VERSION_GROUP = "8000"
 """UUID version 8, which has no time: the cause's time would misstate a follow-up's order."""
-_NO_CAUSE = "derive_ids cannot tell which message of a batch caused a put"
+_NO_CAUSE = "a put's id is derived from the message that caused it, which is unknown in a batch"
 _NO_CAUSE_FIX = "use context.put, or context.each[i].put in a batch handler"
 
 Identity = Sequence[str | None]
@@ -87,8 +87,9 @@ class BatchIds:
 
     by_content = False
 
-    def __init__(self, consumer: str) -> None:
+    def __init__(self, consumer: str, *, is_default: bool) -> None:
         self.consumer = consumer
+        self.is_default = is_default
         self._in_handler = False
         self._refused = False
 
@@ -130,9 +131,9 @@ def random_ids() -> AbstractContextManager[None]:
     return _using(None)
 
 
-def without_cause(consumer: str) -> AbstractContextManager[None]:
-    """Mark a transaction that has no single message, in a consumer with `derive_ids`."""
-    return _using(BatchIds(consumer))
+def without_cause(consumer: str, *, is_default: bool) -> AbstractContextManager[None]:
+    """Mark a transaction that has no single message, in a consumer that derives ids."""
+    return _using(BatchIds(consumer, is_default=is_default))
 
 
 @contextmanager
@@ -153,7 +154,7 @@ def refusing_puts_without_cause() -> AbstractContextManager[None]:
 def requested_ids() -> DerivedIds | BatchIds | None:
     """Return the ids for a message that is built before its transaction is known."""
     ids = current_ids.get()
-    return None if isinstance(ids, DerivedIds) and ids.is_default else ids
+    return None if ids is None or ids.is_default else ids
 
 
 def follow_up_id(identity: Identity, content: bytes) -> str:
