@@ -28,6 +28,7 @@ OPTIONS = {
     "concurrency": 1,  # so that each message gets the thread of the one before
     "retry": RetryPolicy(max_attempts=2, backoff=Backoff(initial="1ms", maximum="1ms")),
     "poll": "10ms",
+    "on_dead": "continue",  # messages of the same key follow those that fail
 }
 
 
