@@ -9,8 +9,8 @@ An id depends on the consumer, its tenant and the handled message's id, and on t
   map does not count.
 
 Puts that agree in all of these are told apart by their order. Only a reprocess derives new ids.
-Each derived id costs an index lookup: if the outbox still has the id, the put writes nothing and
-logs a warning.
+If the outbox still has a derived id, the put writes nothing. Except on MySQL, finding that out
+costs an index lookup, and a warning is logged.
 """
 
 import hashlib

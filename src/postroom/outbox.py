@@ -561,7 +561,8 @@ class _Encoder:
             {place for route in routes if len(route.places) > 1 for place in route.places}
         )
         self.unchecked_store = store if isinstance(store, Local) else None
-        self._row_check = store if isinstance(store, RowCheck) else None
+        # On MySQL the lookup would start the handler's snapshot, so the insert drops a repeat.
+        self._row_check = store if isinstance(store, RowCheck) and self.driver != "mysql" else None
         self._claims = store if isinstance(store, UniqueClaims) else None
         self._external = frozenset(route.name for route in routes.external)
         self._unsupported = {name: unsupported(store, name) for name in self._external}

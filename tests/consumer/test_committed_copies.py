@@ -31,7 +31,7 @@ async def billing(request, tmp_path):
     if server is None:
         opening = asynccontextmanager(billing_on)("sqlite3", tmp_path / "billing.db")
     elif server.url.startswith("postgres"):
-        opening = postgresql_billing("psycopg2", server)
+        opening = postgresql_billing("psycopg", server)
     else:
         opening = mysql_billing("pymysql", server)
     async with opening as opened:

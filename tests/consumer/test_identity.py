@@ -41,7 +41,7 @@ async def test_what_is_stored_first_needs_an_id_too(simple: Billing) -> None:
     await simple.publish(order(1), OrderPlaced("ann", 2))
 
     await simple.consume(
-        simple.consumer(mode="store-first"),
+        simple.consumer(mode="store-first", on_dead="continue"),
         until=lambda: simple.count(events.Committed) == simple.count(events.DeadLettered) == 1,
     )
 
@@ -55,7 +55,8 @@ async def test_a_tombstone_can_be_passed_over_and_what_has_no_id_cannot(simple: 
     await simple.publish(tombstone, order(2), OrderPlaced("ann", 3))
 
     await simple.consume(
-        simple.consumer(mode="direct", errors={Undecodable: "ignore"}), until=simple.done(3)
+        simple.consumer(mode="direct", errors={Undecodable: "ignore"}, on_dead="continue"),
+        until=simple.done(3),
     )
 
     assert simple.effects() == [("ann", 3)]

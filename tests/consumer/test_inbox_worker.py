@@ -278,7 +278,7 @@ async def test_a_failure_in_a_batch_costs_only_that_message_an_attempt(billing):
     ids = store(billing, placed := orders(40, keys=4))
     write(billing, billing.store.mark("billing", ids[21]))
 
-    async with running(billing, batch=25):
+    async with running(billing, batch=25, on_dead="continue"):
         await until(lambda: billing.stored() == 1)
 
     assert_in_order(billing, [order for order in placed if order.number not in (7, 21)])

@@ -30,7 +30,9 @@ async def test_the_key_waits_for_the_delay(simple, mode, batch, counts):
 
     simple.invoke = throttle
     await simple.publish(*orders(2, keys=1))
-    consumer = simple.consumer(mode=mode, batch=batch, errors={Exception: "dead"})
+    consumer = simple.consumer(
+        mode=mode, batch=batch, errors={Exception: "dead"}, on_dead="continue"
+    )
     await simple.consume(consumer, until=lambda: ("key-0", 1) in simple.effects())
 
     assert attempts == ([1, 2, 3] if counts else [1] * 4)

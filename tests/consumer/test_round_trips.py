@@ -52,7 +52,8 @@ async def test_a_message_needs_only_its_inbox_row(kind, server, transactions):
         await billing.consume(billing.consumer(mode="direct"), until=billing.done(1))
 
         assert billing.effects() == [("ann", 1)]
-    assert [names for names in transactions if "mark-behind" in names] == [["mark-behind"]]
+    guard = ["", ""] if kind == "psycopg2" else []  # only the server can refuse its commit()
+    assert [names for names in transactions if "mark-behind" in names] == [["mark-behind", *guard]]
 
 
 @pytest.mark.parametrize("server", SERVERS[:1])

@@ -114,7 +114,7 @@ async def test_it_never_stops_the_others(
         OrderPlaced("ann", 2),
         *(OrderPlaced("bob", n) for n in range(3)),
     )
-    consumer = simple.consumer(mode=mode, concurrency=1, prefetch=1, **QUICK)
+    consumer = simple.consumer(mode=mode, concurrency=1, prefetch=1, on_dead="continue", **QUICK)
 
     await simple.consume(consumer, until=lambda: len(simple.effects()) == 3)
 

@@ -35,8 +35,10 @@ def nonzero(found):
 
 async def test_gauges_and_relay_counters(system, endpoint):
     await system.fill()
+    (parked,) = await system.operations.blocked_keys()
 
     assert nonzero(await endpoint.metrics()) == {
+        f"blocking_dead_letter{{message_id={parked.head.message.id},route=parcels}}": 1,
         "database_up": 1,
         "broker_up{broker=default}": 1,
         "broker_up{broker=audit}": 1,
@@ -47,9 +49,8 @@ async def test_gauges_and_relay_counters(system, endpoint):
         "dead_letters{consumer=billing}": 1,
         "dead_letters{broker=default,consumer=billing}": 1,
         "held_keys{route=parcels}": 1,
-        "problems{code=dead_letters}": 1,
         "problems{code=dead_letters,route=default}": 1,
-        "problems{code=dead_letters,route=parcels}": 1,
+        "problems{code=dead_letters,route=parcels}": 2,
         "problems{code=dead_letters,consumer=billing}": 2,
         "problems{code=handler_failing,consumer=billing}": 1,
         "problems{code=no_relay}": 1,

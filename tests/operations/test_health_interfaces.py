@@ -284,7 +284,7 @@ async def test_the_report_of_a_killed_process_expires_and_is_deleted_by_the_next
     ("cause", "link"),
     [
         ("dead_letter", "dead?route=inbox:billing"),
-        ("blocked_inbox", "held"),
+        ("blocked_inbox", "held?route=inbox:billing"),
         ("paused", None),
     ],
 )

@@ -156,7 +156,7 @@ async def test_the_brokers_copy_neither_revives_nor_hurries_a_local_row(service)
     async with service.postroom() as postroom:
         service.failing = {dead.id, waiting.id}
         service.put(postroom, dead, after)
-        async with postroom.running_consumer(service.consumer(broker=None)):
+        async with postroom.running_consumer(service.consumer(broker=None, on_dead="continue")):
             await until(lambda: after.id in service.seen())
         service.put(postroom, waiting)
         async with postroom.running_consumer(service.consumer(broker=None, retry=slow)):

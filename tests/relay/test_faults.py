@@ -104,6 +104,7 @@ async def test_a_killer_that_never_passes_ends_dead(stage: Stage) -> None:
     messages = [note(f"m{number}", f"k{number}") for number in range(5)]
     stage.commit(*messages, note("after", "k2"))
     stage.broker.close_channel(messages[2].id)
+    stage.route = replace(stage.route, on_dead="continue")
 
     await drain(stage, seconds=120, until=5)
 

@@ -45,7 +45,7 @@ async def test_a_driver_without_broker_fields_does_not_get_them(stage: Stage) ->
 
     await stage.settle_down(stage.relay())
 
-    assert stage.arrived("k") == ["k1", "k3"]
+    assert (stage.arrived("k"), stage.arrived("o")) == (["k1"], ["other"])
     [dead] = await stage.rows(State.DEAD)
     assert "cannot carry a tombstone" in dead.error
 

@@ -47,6 +47,7 @@ class Shop:
 
     def consumer(self, name, *, inbox=True, **options):
         begin = sqlite3_transactions(self.path / "inbox.db")
+        options.setdefault("on_dead", "continue")
         consumer = Consumer(
             name, begin=begin, store=self.inbox, errors={KeyError: "dead"}, **options
         )

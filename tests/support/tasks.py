@@ -21,9 +21,9 @@ def app(tmp_path, monkeypatch):
     yield from application(f"sqlite:///{tmp_path}/shop.db")
 
 
-def application(url):
+def application(url, **options):
     engine = sa.create_engine(url)
-    app = Postroom.from_engine(engine)
+    app = Postroom.from_engine(engine, **options)
     app.consumer("tasks", broker=None, poll="20ms")
 
     async def migrate():

@@ -16,7 +16,7 @@ from tests.tasks.conftest import engine_url
 
 @pytest.fixture
 def app(store_url):
-    yield from application(engine_url(store_url))
+    yield from application(engine_url(store_url), broker="sqlite:///broker.db")
 
 
 async def put_around_a_due_time(put):

@@ -138,7 +138,8 @@ async def test_the_overview_links_each_problem_to_its_messages(system, visitor):
     assert "Outbox 1 Broker 0 Inbox 0" in page.text
     assert head in (await visitor.follow(page, "Route parcels: 1 dead")).text
     assert letter in (await visitor.follow(page, "Group billing: 1 dead letter")).text
-    assert "a route parcels 1 parcel dead" in (await visitor.follow(page, "1 blocked key")).text
+    (parked,) = [text for text, _ in page.links if f"blocked by the dead letter {head}" in text]
+    assert "a route parcels 1 parcel dead" in (await visitor.follow(page, parked)).text
 
 
 async def test_the_search_box_takes_a_key_or_an_id(system, visitor):

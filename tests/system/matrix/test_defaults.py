@@ -162,7 +162,7 @@ def test_totals_and_order_need_no_option(pair, tmp_path):
         shop.wait_for(stored.format("dead"), 1)
         ((dead_id,),) = shop.query("select id from postroom_outbox where state = 'dead'")
         replay = f"dead replay --from billing {dead_id}"
-        assert f"postroom {replay}" in shop.postroom("status", "--check", check=False)
+        assert f" {replay})" in shop.postroom("status", "--check", check=False)
 
         # Messages with the new field arrive before, during and after the rolling deploy.
         for number, worker in zip((12, 13), old, strict=True):

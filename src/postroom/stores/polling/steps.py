@@ -12,6 +12,7 @@ from dataclasses import dataclass
 from functools import partial
 from typing import Any, ClassVar, cast
 
+from postroom._derived_ids import is_derived
 from postroom.abilities.reserved_rows import worker_named_by
 from postroom.statement import Executor, Row
 from postroom.stores.polling.transaction import repeated
@@ -67,8 +68,16 @@ class Caller:
 
 
 async def insert(rows: Sequence[Values], caller: Caller) -> int:
-    """Add the rows, in this order."""
+    """Add the rows, in this order, except those with a derived id that the outbox has already."""
     sql = caller.sql
+    if any(is_derived(text_of(row["id"])) for row in rows):
+        added = [
+            await (caller.insert if is_derived(text_of(row["id"])) else caller.change)(
+                sql["insert"], row
+            )
+            for row in rows
+        ]
+        return sum(added)
     plain = len(rows) == 1 and caller.now is None and rows[0]["deliver_at"] is None
     if plain and "insert-plain" in sql:
         return await caller.change(sql["insert-plain"], rows[0])

@@ -35,7 +35,8 @@ def command(*words):
     output = StringIO()
     databases = settings.POSTROOM["databases"]
     options = databases["default"] if isinstance(databases, dict) else {}
-    with override_settings(POSTROOM={"databases": {"default": options}}):
+    own = {"databases": {"default": options}, "broker": "sqlite:///commands-broker.db"}
+    with override_settings(POSTROOM=own):
         call_command("postroom", *words, "--json", stdout=output, stderr=StringIO())
     return json.loads(output.getvalue())
 
