@@ -132,8 +132,8 @@ async def test_the_status_covers_consumer_databases_that_are_down_or_have_parked
 
     assert (status.health, status.dead) == ("unhealthy", 1)
     assert status.problems[0].startswith("consumer mail: cannot read its database: ")
-    command = "postroom held list --consumer MODULE:CONSUMER"
-    assert f"consumer billing: 1 blocked key in its database ({command})" in status.problems
+    command = f"postroom dead replay --from billing --consumer MODULE:CONSUMER {parked.id})"
+    assert any(problem.endswith(command) for problem in status.problems)
 
 
 async def test_the_outbox_is_not_empty_while_a_released_key_awaits_its_sweep(system):

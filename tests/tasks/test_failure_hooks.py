@@ -336,6 +336,9 @@ async def test_a_replay_by_type_warns_of_an_earlier_dead_call_of_its_key(app):
     with app.begin() as session:
         book.using(key="order-1").defer(session)
         ship.using(key="order-1").defer(session)
+    await run_all(app, until_only=(State.DEAD, State.HELD))
+    async with app:
+        await Operations(app).release(Selection(key="order-1")).apply(actor="test")
     await run_all(app)
 
     async with app:

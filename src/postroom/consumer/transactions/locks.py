@@ -65,7 +65,7 @@ class LockWaits:
         """Stored messages that a peer may still handle; an evicted one may wait without a limit."""
         self._running: dict[object, float] = {}
         """The start times of the consumer's own statements; handler threads change it too."""
-        self._max_exempt = max(slot_count(options) // 2, 1)
+        self._max_exempt = slot_count(options) // 2
         """How many writes may outlast the limit, so that a slow database still makes progress."""
         self._timer_covers = -math.inf
         """Writes that start before this time share the last timer."""
