@@ -183,7 +183,8 @@ def test_status_shows_an_unnamed_consumer_in_a_named_consumers_database(shop):
     suggested = [text for text in status["problems"] if text.startswith("consumer mail: ")]
     assert len(suggested) == 2
     for problem in suggested:
-        variable, _, *command = problem.partition("(")[2].removesuffix(")").split()
+        variable, _, *command = problem[problem.index("POSTROOM_STORE") : -1].split()
+        command += ["--yes"] * ("replay" in command)
         assert shop.cli(*command, "--json", **dict([variable.split("=")])).json["count"] == 1
 
 

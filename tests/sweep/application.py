@@ -308,8 +308,10 @@ class _Handler:
 
         # With the key, a derived id differs in each run, and cannot hide a repeated effect.
         await put(Effect(run.consumer, run.label), key=f"run-{number}")
-        derives_by_default = not run.is_call and self._plan.handler["inbox"]
-        if self._plan.options["derive_ids"] or (derives_by_default and not self._plan.is_mixed):
+        derives_ids = self._plan.options["derive_ids"]
+        if derives_ids is None:
+            derives_ids = not run.is_call and self._plan.handler["inbox"]
+        if derives_ids:
             (follow_up,) = await put(Effect("next service", run.label))
             run.follow_up_id = follow_up.id
         if self._world.plan.unique:

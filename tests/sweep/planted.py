@@ -456,7 +456,11 @@ BUGS = {
         covered_by="tests/consumer/test_read_ahead.py",
     ),
     "stored-key-runs-twice-at-once": Bug(
-        "consumer/stored/read_ahead.py", "if key not in self.running:", "if True:", "stuck", seed=6
+        "consumer/stored/read_ahead.py",
+        "    if key not in self.running:\n                    self._make_ready",
+        "    if True:\n                    self._make_ready",
+        "stuck",
+        seed=6,
     ),
     "lane-moves-with-rows-in-memory": Bug(
         "consumer/stored/lanes.py",

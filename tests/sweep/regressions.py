@@ -20,6 +20,7 @@ def case(function):
 
 def consumer(name="mail", *, transaction=False, inbox=True, **options):
     defaults = {option: values[0] for option, values in CONSUMER_OPTIONS.items()}
+    defaults["derive_ids"] = False  # the cases list their effects, without follow-up messages
     handler = dict.fromkeys(HANDLER_OPTIONS) | {"transaction": transaction, "inbox": inbox}
     return ConsumerPlan(name, name, defaults | options, handler, takes_batches=False)
 

@@ -50,6 +50,7 @@ NOT_VARIED = {
     "idle_poll": "applies only to a shared pool",
     "limits": "is set by the application",
     "observers": "is set by the application",
+    "ordered": "selects on_dead, and a driver's readers",
     "savepoint_commits": "needs a SQL connection",
     "time_limit": "is set by `with_long_calls`",
     "topic": "is set by the route",

@@ -9,6 +9,7 @@ import sqlalchemy as sa
 
 from postroom import Postroom
 from postroom._derived_ids import follow_up_id
+from postroom.connections import separate_commits
 from postroom.operations import Operations
 from tests.cli.conftest import postgresql  # noqa: F401
 from tests.support.tasks import TWICE, Shop, application, run_all
@@ -156,7 +157,7 @@ async def test_each_attempt_keeps_the_calls_of_its_own_transactions(
 
     @app.task(transaction=transaction, retry=TWICE)
     def import_page():
-        with app.begin() as session:
+        with separate_commits(), app.begin() as session:
             reindex.defer(session)
             reindex.defer(session.connection())
         raise TimeoutError
