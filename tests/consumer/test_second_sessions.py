@@ -125,7 +125,7 @@ async def test_an_async_block_joins_and_other_tasks_may_only_read(place, tmp_pat
 
         async def use(number=None):
             async with shop.sessions.begin() as own:
-                await own.execute(sa.select(Effect))
+                await own.execute(sa.text("select * from stock"))
                 if number:
                     own.add(Effect(number=number))
 
@@ -216,3 +216,42 @@ async def test_mysql_refuses_what_a_shared_connection_would_spoil(place, what, t
         assert await deliver(shop.calling(service, retry=ONCE), ORDER) == [Result.DEAD]
         assert shop.numbers() == []
         assert f"MySQL cannot {what}" in shop.errors()[0]
+
+
+@pytest.mark.parametrize(
+    "sql",
+    [
+        "insert into effect (number) values (1)",
+        "with added as (insert into effect (number) values (1) returning 1) select * from added",
+    ],
+    ids=["insert", "cte"],
+)
+async def test_a_refused_commit_fails_the_attempt_even_if_it_is_caught(on_server, sql):
+    def service(_session, _order, _context):
+        with suppress(Exception), on_server.engine.begin() as connection:
+            connection.execute(sa.text(sql))
+
+    assert await deliver(on_server.calling(service, retry=ONCE), ORDER) == [Result.DEAD]
+    assert on_server.numbers() == []
+
+
+@pytest.mark.parametrize(
+    ("sql", "result"),
+    [
+        ("select count(*) from effect", Result.DEAD),
+        ("lock table effect", Result.DEAD),  # it would wait for the handler forever
+        ("select count(*) from pg_class", Result.DONE),
+    ],
+)
+async def test_another_connection_may_not_use_a_table_that_a_session_has_committed_to(
+    on_server, sql, result
+):
+    def service(_session, _order, _context):
+        with own_session(on_server) as own:
+            own.add(Effect(number=1))
+            own.commit()
+        with on_server.engine.connect() as connection:
+            connection.execute(sa.text(sql))
+
+    assert await deliver(on_server.calling(service, retry=ONCE), ORDER) == [result]
+    assert on_server.numbers() == ([1] if result is Result.DONE else [])

@@ -3,7 +3,9 @@
 A session joins the handler's transaction if it begins in the handler's task or thread, and uses the
 pool of one of the handler's connections at the same isolation level. It gets a `Connection` of its
 own on the handler's database session, and its transaction is a savepoint there. Every other
-connection that the handler opens refuses a commit that has certainly written.
+connection that the handler opens refuses a commit that has certainly written. It also refuses a
+statement on a table that a joined session has committed to: it would read stale rows, or wait
+forever for the handler's own locks.
 
 Invariant: a session's rollback undoes only that session's work, or the attempt fails. A savepoint
 covers all later statements, so that of a session which has only read is released before anyone else
@@ -48,7 +50,13 @@ from postroom.connections.steps import savepoint_name
 _SEPARATE = "`with postroom.connections.separate_commits():`"
 _REFUSED = (
     "the handler commits a write on a connection of its own, which a retry would repeat; nothing "
-    f"was committed. Write on `context.connection`, or allow that commit in {_SEPARATE}"
+    "was committed. Write on `context.connection` or on a session of the engine that you pass to "
+    f"`Postroom.from_engine`, or allow that commit in {_SEPARATE}"
+)
+_STALE = (
+    "the handler uses the table {} on a connection of its own, which cannot see what its session "
+    "has committed there until the handler ends; use `context.connection` or a session of the same "
+    f"engine, or put the first session in {_SEPARATE}"
 )
 _MIXED = (
     "a session of the handler has rolled back, which would also undo what another of its sessions "
@@ -63,6 +71,12 @@ _NOT_SHARED = (
     f"in {_SEPARATE}"
 )
 _CHANGES_ROWS = re.compile(r"\s*(insert|update|delete|merge|replace)\b", re.IGNORECASE)
+_CHANGED_TABLE = re.compile(
+    r"(?:\b(?:insert|merge|replace)\s+into|\bdelete\s+from|(?:^|\()\s*update)\s+"
+    r"(?:\S+\.)?[\"`\[]?(\w+)",
+    re.IGNORECASE,
+)
+_STARTS_WITH_CTE = re.compile(r"\s*with\b", re.IGNORECASE)
 _CHANGES_SCHEMA = re.compile(
     r"\s*(create|alter|drop|rename|truncate)\s+(?!temporary\b)", re.IGNORECASE
 )
@@ -74,7 +88,14 @@ def _has_written(cursor: Any, statement: str, context: Any) -> bool:
         # SQLite counts the rows of RETURNING only when they are read.
         is_uncounted = cursor.description is not None and context.dialect.name == "sqlite"
         return bool(cursor.rowcount) or is_uncounted
-    return cursor.description is None and cursor.rowcount > 0
+    if cursor.description is None:
+        return bool(cursor.rowcount > 0)
+    return bool(_STARTS_WITH_CTE.match(statement) and _CHANGED_TABLE.search(statement))
+
+
+def _database_of(connection: Connection) -> object:
+    url = connection.engine.url
+    return url.host, url.port, url.database
 
 
 class _SharedTransaction:
@@ -87,6 +108,8 @@ class _SharedTransaction:
         self.members: list[JoinedConnection] = []
         """Those whose transaction is open."""
         self.has_conflict = False
+        self.committed_tables: set[str] = set()
+        """The tables that the sessions have changed, and consider committed."""
         self._user: Connection = parent
         self._is_sending = False
         self._covering: set[str] = set()
@@ -182,6 +205,7 @@ class JoinedConnection(Connection):
         self._owner = owner
         self.savepoint: str | None = None
         self.has_written = self.is_mixed = False
+        self._tables: set[str] = set()
         shared.members.append(self)
         connections_in_use[id(self)] = self
         savepoint_connections.add(self)
@@ -206,6 +230,7 @@ class JoinedConnection(Connection):
         is_write = _has_written(cursor, statement, context) or _CHANGES_SCHEMA.match(statement)
         if is_write:
             self.has_written = True
+            self._tables.update(_CHANGED_TABLE.findall(statement))
             self._shared.note_write()
         if is_write or cursor.description is None:
             self._shared.note_work(self)
@@ -244,6 +269,7 @@ class JoinedConnection(Connection):
             self._release()
             self._end()
             if self.has_written:
+                self._shared.committed_tables |= self._tables
                 self._shared.keep_writes()
 
     def _rollback_impl(self) -> None:
@@ -386,12 +412,21 @@ class _WriteCheck:
         self._handler = handler
         self._has_written = [False]
         """For the transaction, and each of its savepoints."""
+        event.listen(connection, "before_cursor_execute", self._before_statement, named=True)
         event.listen(connection, "after_cursor_execute", self._after_statement, named=True)
         event.listen(connection, "savepoint", lambda *_: self._has_written.append(False))
         event.listen(connection, "release_savepoint", partial(self._end_savepoint, is_kept=True))
         event.listen(connection, "rollback_savepoint", partial(self._end_savepoint, is_kept=False))
         event.listen(connection, "rollback", self._reset)
         event.listen(connection, "commit", self._check, insert=True)
+
+    def _before_statement(self, *, conn: Connection, statement: str, **_: object) -> None:
+        for shared in list(self._handler.shared.values()):
+            if _database_of(shared.parent) != _database_of(conn):
+                continue
+            for table in list(shared.committed_tables):
+                if re.search(rf"\b{table}\b", statement, re.IGNORECASE):
+                    self._handler.refuse(_STALE.format(table))
 
     def _after_statement(self, *, cursor: Any, statement: str, context: Any, **_: object) -> None:
         self._has_written[-1] |= _has_written(cursor, statement, context)
@@ -410,7 +445,7 @@ class _WriteCheck:
         is_refused = has_written and running_handler() is self._handler
         if is_refused and not connection._is_autocommit_isolation():  # that is explicit too
             connection.connection.rollback()  # SQLAlchemy assumes that a failed commit has
-            raise RuntimeError(_REFUSED)
+            self._handler.refuse(_REFUSED)
 
 
 def _checked_connection(create: Callable[[Engine], Connection], engine: Engine) -> Connection:

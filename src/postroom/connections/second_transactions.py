@@ -5,7 +5,7 @@ from collections.abc import Awaitable, Callable, Iterator
 from contextlib import contextmanager, nullcontext
 from contextvars import ContextVar
 from importlib import import_module
-from typing import Any
+from typing import Any, NoReturn
 
 from postroom._derived_ids import connections_in_use
 from postroom.connections.await_check import current_check, is_sqlalchemy
@@ -18,7 +18,15 @@ _running = ContextVar["RunningHandler | None"]("postroom_running_handler", defau
 class RunningHandler:
     """Surrounds a handler that has a transaction; `second_sessions` has the rules."""
 
-    __slots__ = ("_token", "after_commit", "connection", "is_running", "runner", "shared")
+    __slots__ = (
+        "_refusal",
+        "_token",
+        "after_commit",
+        "connection",
+        "is_running",
+        "runner",
+        "shared",
+    )
 
     def __init__(
         self, connection: Any, runner: object, after_commit: list[Callable[[], Awaitable[None]]]
@@ -28,20 +36,26 @@ class RunningHandler:
         self.runner = runner
         self.after_commit = after_commit
         self.is_running = True
+        self._refusal: str | None = None
         self.shared: dict[object, Any] = {}
         """By each of the handler's connections that a session has joined."""
+
+    def refuse(self, reason: str) -> NoReturn:
+        """Raise, and fail the attempt even if the handler catches the error."""
+        self._refusal = reason
+        raise RuntimeError(reason)
 
     def __enter__(self) -> None:
         """Start watching."""
         self._token = _running.set(self)
 
     def __exit__(self, kind: type[BaseException] | None, *_: object) -> None:
-        """Raise if a session that has joined has left work behind, or has undone another's."""
+        """Raise after a refusal, or if a joined session has left work or has undone another's."""
         self.is_running = False
         self.connection = self.runner = None
         _running.reset(self._token)
-        if self.shared:
-            problems = [shared.end() for shared in self.shared.values()]
+        if self.shared or self._refusal:
+            problems = [self._refusal, *(shared.end() for shared in self.shared.values())]
             self.shared.clear()
             if kind is None and any(problems):
                 raise RuntimeError(next(filter(None, problems)))

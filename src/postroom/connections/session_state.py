@@ -119,9 +119,9 @@ def watch_queries(connection: Any) -> None:
 
 def watch_roles(connection: Any) -> None:
     """Watch a connection of asyncpg for the state that its pool does not reset."""
-    if not hasattr(connection, "_postroom_watched"):
+    cls: type = type(connection)
+    if hasattr(cls, "execute") and not hasattr(cls, "_postroom_watched"):
         with suppress(TypeError):  # a proxy
-            cls: type = type(connection)
             connection.__class__ = _watching_roles(cls)
 
 

@@ -86,6 +86,7 @@ async def _consume(brief: Brief, pipe: Connection, go: Any) -> None:
             store=store,
             mode=brief.mode,
             retry=RetryPolicy(max_attempts=ATTEMPTS, backoff=_SOON),
+            on_dead="continue",
             concurrency=brief.concurrency,
             prefetch=100,
             starts=brief.starts,
