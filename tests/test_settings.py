@@ -163,8 +163,8 @@ def test_everything_in_the_file_is_read(tmp_path: Path) -> None:
         name = "mail"
         types = ["mail.*"]
         topic = "outgoing"
-        on_dead = "park"
-        pipelined_keys = true
+        on_dead = "continue"
+        at_most_once = true
         retry = { max_attempts = 3, initial = "2s", factor = 3 }
         [log]
         format = "json"
@@ -184,7 +184,7 @@ def test_everything_in_the_file_is_read(tmp_path: Path) -> None:
     assert settings.retention == Retention(sent=timedelta(days=2), inbox=timedelta(weeks=1))
     (route,) = settings.routes
     assert (route.name, route.types, route.topic) == ("mail", ("mail.*",), "outgoing")
-    assert (route.on_dead, route.pipelined_keys) == ("park", True)
+    assert (route.on_dead, route.at_most_once) == ("continue", True)
     assert (route.retry.max_attempts, route.retry.backoff.factor) == (3, 3.0)
     assert route.retry.backoff.initial == timedelta(seconds=2)
     assert (settings.log.format, settings.log.level) == ("json", "debug")

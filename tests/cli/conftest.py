@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.cli.shop import CONFIG, Shop
+from tests.cli.shop import CONFIG, CONTINUING, Shop
 from tests.support.postgresql import database
 from tests.support.rabbitmq import sandbox
 from tests.support.servers import Server, needed, postgresql_servers, rabbitmq_servers
@@ -41,7 +41,7 @@ def empty_shop(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Shop:
 @pytest.fixture
 def shop(empty_shop: Shop) -> Shop:
     """A shop that is ready to work."""
-    (empty_shop.path / "postroom.toml").write_text(CONFIG)
+    (empty_shop.path / "postroom.toml").write_text(CONFIG + CONTINUING)
     assert empty_shop.cli("init").code == 0
     return empty_shop
 

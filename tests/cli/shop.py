@@ -44,7 +44,8 @@ maximum = "100ms"
 [[routes]]
 name = "parcels"
 types = ["shop.parcel-*"]
-
+"""
+CONTINUING = """
 [[routes]]
 name = "default"
 on_dead = "continue"

@@ -19,8 +19,9 @@ from postroom import (
     events,
     message,
 )
+from postroom._observers import Observers
 from postroom.connections import sqlite3_transactions
-from postroom.consumer.receiving.checks import split_keys
+from postroom.consumer.receiving.checks import SubscriptionChecks, split_keys
 from postroom.drivers import open_broker
 from postroom.errors import StoreError
 from postroom.route import Route, Routes
@@ -159,6 +160,25 @@ def test_only_a_default_topic_that_splits_a_key_is_refused(options, is_refused):
         assert bool(split_keys(consumer, open_broker(url))) == is_refused
     for url in ("amqp://127.0.0.1", "nats://127.0.0.1", "sqs://eu-west-1?fifo=false", "memory:"):
         assert split_keys(consumer, open_broker(url)) is None
+
+
+@pytest.mark.parametrize(
+    ("keys", "topics", "warnings"),
+    [("777", (None, None), 1), ("787", (None, None), 0), ("777", "ab", 0)],
+)
+def test_a_key_from_put_that_arrives_on_two_default_topics_is_reported(keys, topics, warnings):
+    seen = []
+    consumer = keyed_consumer(keys=(None, None), topics=topics)
+    checks = SubscriptionChecks(
+        consumer, open_broker("kafka://127.0.0.1"), Observers([seen.append])
+    )
+
+    for name, key in zip("aba", keys, strict=True):
+        checks.received(Message(type=name, topic=name, key=key, payload=b"{}"))
+
+    assert ["one key arrived on the topics a and b" in one.problem for one in seen] == [
+        True
+    ] * warnings
 
 
 def test_doctor_compares_a_raised_payload_limit_with_the_brokers(empty_shop):

@@ -49,7 +49,7 @@ async def test_a_message_that_was_given_up_shows_why_and_what_it_was(simple: Bil
     (cause, _) = await simple.publish(OrderPlaced("ann", 1), OrderPlaced("ann", 2))
 
     await simple.consume(
-        simple.consumer(mode="direct", **QUICK),
+        simple.consumer(mode="direct", on_dead="continue", **QUICK),
         until=lambda: simple.count(events.DeadLettered) == 1 and len(simple.effects()) == 1,
     )
 

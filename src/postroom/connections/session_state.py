@@ -11,8 +11,9 @@ that a trigger, or a function in any other statement, leaves behind is not notic
 """
 
 import re
+import sys
 from collections.abc import Iterator
-from contextlib import contextmanager, suppress
+from contextlib import contextmanager
 from functools import cache, lru_cache
 from typing import Any
 from weakref import ref
@@ -120,9 +121,9 @@ def watch_queries(connection: Any) -> None:
 def watch_roles(connection: Any) -> None:
     """Watch a connection of asyncpg for the state that its pool does not reset."""
     cls: type = type(connection)
-    if hasattr(cls, "execute") and not hasattr(cls, "_postroom_watched"):
-        with suppress(TypeError):  # a proxy
-            connection.__class__ = _watching_roles(cls)
+    is_proxy = not issubclass(cls, sys.modules["asyncpg"].Connection)
+    if not (is_proxy or hasattr(cls, "_postroom_watched")):
+        connection.__class__ = _watching_roles(cls)
 
 
 @cache

@@ -5,6 +5,7 @@ from collections.abc import Collection, Iterator
 from datetime import timedelta
 from functools import partial
 
+from postroom._internal.cache import BoundedCache
 from postroom._internal.patterns import is_misspelled_pattern, is_pattern, matches_pattern
 from postroom._observers import Observers
 from postroom.abilities.gap_log import accepted_losses, is_accepted
@@ -16,7 +17,7 @@ from postroom.consumer.topics import keyed_types
 from postroom.consumer.versions import IgnoreStale
 from postroom.diagnostics import Problem, SubscriptionChecker
 from postroom.errors import BrokerUnavailable, SettingsError, StoreError, StoreUnavailable
-from postroom.message import declared_types
+from postroom.message import Message, declared_types
 from postroom.route import Routes
 from postroom.store import Store
 
@@ -133,15 +134,19 @@ async def _forgotten_position(options: ConsumerOptions, broker: object) -> Probl
     )
 
 
-def split_keys(options: ConsumerOptions, broker: object) -> Problem | None:
-    """Return the problem if a default topic would reorder the keys of a field."""
+def _depends_on_topics(options: ConsumerOptions, broker: object) -> bool:
+    """Return whether the types' own topics decide if a key keeps its order."""
     source, features = options.source, getattr(broker, "features", None)
     if features is None or features.ordered_across_topics or not features.ordered_by_key:
-        return None
+        return False
     # With a source, type names say nothing about topics.
-    if source.topics or source.queue or source.stream:
-        return None
-    if not options.ordered or options.versions is not None:
+    has_source = source.topics or source.queue or source.stream
+    return not has_source and options.ordered and options.versions is None
+
+
+def split_keys(options: ConsumerOptions, broker: object) -> Problem | None:
+    """Return the problem if a default topic would reorder the keys of a field."""
+    if not _depends_on_topics(options, broker):
         return None
     types = list(keyed_types(options.handlers, options.routes or Routes(), options.name))
     for derived in (kind for kind in types if not kind.explicit):
@@ -168,6 +173,9 @@ class SubscriptionChecks:
         self._broker = broker
         self._observers = observers
         self._reported: set[Problem] = set()
+        self._last_topics = BoundedCache[str, str]()
+        """By key. An eviction can miss a warning."""
+        self._watches_keys = len(options.topics) > 1 and _depends_on_topics(options, broker)
 
     async def before_subscribing(self) -> tuple[str, ...]:
         """Add missing topics to the group if permitted; return why some may still be missing.
@@ -203,6 +211,23 @@ class SubscriptionChecks:
                 if not issue.advisory:
                     self._warn(issue)
             await check(repair=True)
+
+    def received(self, message: Message) -> None:
+        """Warn if a key arrives on a default topic and another; the keys may be unrelated."""
+        if not self._watches_keys or message.key is None:
+            return
+        topics = {self._last_topics.get(message.key, message.topic), message.topic}
+        self._last_topics[message.key] = message.topic
+        if len(topics) > 1 and message.topic == message.type:
+            route = (self._options.routes or Routes()).of_type(message.type)
+            if not (route and route.topic):
+                self._watches_keys = False
+                problem = (
+                    f"one key arrived on the topics {' and '.join(sorted(topics))}, and this "
+                    "broker keeps a key's order only within a topic"
+                )
+                fix = "if it is one aggregate, give its types one `topic` in their route"
+                self._warn(Problem(problem=problem, fix=fix))
 
     def _warn(self, issue: Problem) -> None:
         if issue not in self._reported:

@@ -190,6 +190,7 @@ class Subscription:
                         if identity_error(identified) is not None:
                             await self._add_unidentified(delivery, identified, worker)
                             continue
+                        checks.received(identified.message)
                         worker.add(identified)
             finally:
                 self._ending = True
