@@ -37,6 +37,15 @@ def usage(suite, case):
 
 def race():
     rows = [
+        ("RabbitMQ, default", "RabbitMQ, Postroom default", "one at a time"),
+        (
+            "RabbitMQ, default, 10 ms wait",
+            "RabbitMQ with a wait, Postroom default",
+            "one at a time",
+        ),
+        ("Kafka, default", "Kafka, Postroom default", "per partition"),
+        ("Kafka, default, 10 ms wait", "Kafka with a wait, Postroom default", "one at a time"),
+        ("Kafka, default, 10 ms wait", "Kafka with a wait, Postroom default", "per partition"),
         ("RabbitMQ", "RabbitMQ, Postroom", "one at a time"),
         ("RabbitMQ", "RabbitMQ, Postroom", "unordered"),
         ("RabbitMQ, `batch=100`", "RabbitMQ, Postroom batch=100", "unordered"),
@@ -190,9 +199,14 @@ def headlines():
         name = f"{case}: rate"
         return median("consume", name) if name in recorded("consume") else ""
 
-    yield "Broker", "Postroom", "With `batch=100`", "FastStream in order", "FastStream unordered"
+    ours = {
+        "Postroom": "Postroom default",
+        "With `concurrency=8`": "Postroom",
+        "And `batch=100`": "Postroom batch=100",
+    }
+    yield "Broker", *ours, "FastStream in order", "FastStream unordered"
     for label, scenario, *peers in rows:
-        systems = ["Postroom", "Postroom batch=100", *(f"FastStream {peer}" for peer in peers)]
+        systems = [*ours.values(), *(f"FastStream {peer}" for peer in peers)]
         yield label, *(rate(f"{scenario}, {system}") for system in systems)
 
 
