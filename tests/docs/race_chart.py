@@ -9,7 +9,8 @@ GROUPS = {
     "Kafka, one insert and a wait of 10 ms": "Kafka with a wait",
 }
 BARS = {
-    "Postroom": ("Postroom, in order", "ours"),
+    "Postroom default": ("Postroom, in order, by default", "ours"),
+    "Postroom": ("Postroom, in order, concurrency=8", "ours"),
     "FastStream per partition": ("FastStream, in order, per partition", "peer"),
     "FastStream one at a time": ("FastStream, in order, one at a time", "peer"),
     "FastStream unordered": ("FastStream, unordered", "unordered"),
