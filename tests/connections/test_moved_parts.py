@@ -19,6 +19,7 @@ from postroom.connections import asyncpg as ours
 from postroom.connections import (
     asyncpg_transactions,
     await_check,
+    django_state,
     interrupts,
     mysql,
     sqlalchemy,
@@ -188,6 +189,15 @@ async def test_asyncmy_that_hides_its_transport_still_closes(monkeypatch):
 
 def test_a_django_block_without_the_mark_of_a_test_case_is_a_transaction():
     assert on_django._in_block(SimpleNamespace(atomic_blocks=[object()]))
+
+
+def test_a_search_path_that_django_tenants_does_not_mark_counts_as_a_change(monkeypatch):
+    monkeypatch.setattr(django_state, "is_in_handler", lambda: True)
+    watch = django_state._Watch(SimpleNamespace(connect=None, close=None, execute_wrappers=[]))
+
+    watch.execute(lambda _sql: None, "SET search_path = east")
+
+    assert watch.is_changed
 
 
 def test_a_django_request_with_another_cache_gives_its_body():

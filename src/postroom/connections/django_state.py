@@ -25,8 +25,8 @@ class _Watch:
         self.initial: dict[str, object] | None = None
         """The attributes that another backend gives to a new connection object."""
         self._connection = connection
-        self._connect, self._close = connection.connect, connection._close  # noqa: SLF001
-        vars(connection).update({_WATCH: self, "connect": self.connect, "_close": self.close})
+        self._connect, self._close = connection.connect, connection.close
+        vars(connection).update({_WATCH: self, "connect": self.connect, "close": self.close})
         connection.execute_wrappers.insert(0, self.execute)
 
     def execute(self, execute: Callable[..., Any], sql: object, *arguments: object) -> Any:

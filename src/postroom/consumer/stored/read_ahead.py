@@ -77,8 +77,8 @@ class ReadAhead:
         self.queued = 0
         self.ready: OrderedDict[Key, None] = OrderedDict()
         """The keys that may start now: they have queued rows and no running one."""
-        self.in_line: OrderedDict[Key, None] = OrderedDict()
-        """The keys that would be ready, if no other sequential key were ready or running."""
+        self.sequential_queue: OrderedDict[Key, None] = OrderedDict()
+        """The sequential keys that wait, because another one is ready or running."""
         self._sequential: set[Key] = set()
         """The sequential keys that are ready or running: one, or those of one batch."""
         self._is_sequential = is_sequential
@@ -91,7 +91,7 @@ class ReadAhead:
     @property
     def waiting_keys(self) -> int:
         """How many keys have queued rows and no running one."""
-        return len(self.ready) + len(self.in_line)
+        return len(self.ready) + len(self.sequential_queue)
 
     def begin_read(self, lanes: Iterable[Lane]) -> set[int]:
         """Return the seqs that a read of these lanes must skip; reads must not overlap."""
@@ -118,14 +118,14 @@ class ReadAhead:
 
     def _make_ready(self, key: Key) -> None:
         if self._is_sequential and self._is_sequential(self._queues[key][0].entry.message):
-            self.in_line[key] = None
+            self.sequential_queue[key] = None
             if not self._sequential:
                 self._admit_next()
         else:
             self.ready[key] = None
 
     def _admit_next(self) -> Key:
-        key, _ = self.in_line.popitem(last=False)
+        key, _ = self.sequential_queue.popitem(last=False)
         self._sequential.add(key)
         self.ready[key] = None
         return key
@@ -133,7 +133,7 @@ class ReadAhead:
     def _end_turn(self, key: Key) -> None:
         """Let the next sequential key start, once this one is neither ready nor running."""
         self._sequential.discard(key)
-        if self.in_line and not self._sequential:
+        if self.sequential_queue and not self._sequential:
             self._admit_next()
 
     def add_finished(self, row: Row, outcome: Outcome) -> None:
@@ -159,8 +159,8 @@ class ReadAhead:
             del self.ready[key]
             if not queue:
                 del self._queues[key]
-            if self.in_line and key in self._sequential and len(taken) < limit:
-                head = self._queues[next(iter(self.in_line))][0]
+            if self.sequential_queue and key in self._sequential and len(taken) < limit:
+                head = self._queues[next(iter(self.sequential_queue))][0]
                 if may_share(head):
                     self.ready.move_to_end(self._admit_next(), last=False)
         for row in taken:
@@ -204,7 +204,7 @@ class ReadAhead:
         """Drop and return the key's queued rows; they stay ready in the store."""
         self._stopped.add(key)
         self.ready.pop(key, None)
-        self.in_line.pop(key, None)
+        self.sequential_queue.pop(key, None)
         if key not in self.running:
             self._end_turn(key)
         rows = self._queues.pop(key, ())
@@ -233,7 +233,7 @@ class ReadAhead:
         self.rows.clear()
         self.finished.clear()
         self.ready.clear()
-        self.in_line.clear()
+        self.sequential_queue.clear()
         self._sequential.intersection_update(self.running)
         self._queues.clear()
         self.queued = 0

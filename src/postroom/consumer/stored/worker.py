@@ -163,7 +163,7 @@ class InboxWorker(RouteWorker):
         """Whether another stored message could start here soon."""
         if self._peers.are_preferred(self.sweeper.now):
             return Load.STALLED
-        if not (self._slots.locked() or self._ahead.in_line):
+        if not (self._slots.locked() or self._ahead.sequential_queue):
             return Load.AVAILABLE
         running = self._running
         # A slot without an attempt waits for a token, as it would in any other process.

@@ -71,13 +71,7 @@ async def insert(rows: Sequence[Values], caller: Caller) -> int:
     """Add the rows, in this order, except those with a derived id that the outbox has already."""
     sql = caller.sql
     if any(is_derived(text_of(row["id"])) for row in rows):
-        added = [
-            await (caller.insert if is_derived(text_of(row["id"])) else caller.change)(
-                sql["insert"], row
-            )
-            for row in rows
-        ]
-        return sum(added)
+        return sum([await _insert_one(caller, row) for row in rows])
     plain = len(rows) == 1 and caller.now is None and rows[0]["deliver_at"] is None
     if plain and "insert-plain" in sql:
         return await caller.change(sql["insert-plain"], rows[0])
@@ -89,6 +83,12 @@ async def insert(rows: Sequence[Values], caller: Caller) -> int:
             tuples, values = repeated(sql["insert-row"], ", ", chunk)
             count += await caller.change(f"{sql['insert-into']} {tuples}", values)
     return count
+
+
+async def _insert_one(caller: Caller, row: Values) -> int:
+    """Drop a duplicate of a derived id; a duplicate of any other id raises."""
+    run = caller.insert if is_derived(text_of(row["id"])) else caller.change
+    return await run(caller.sql["insert"], row)
 
 
 async def each_row(name: str, rows: Sequence[Values], caller: Caller) -> int:
