@@ -56,6 +56,8 @@ def _rabbitmq() -> Any:
         no_reply=True,
     )
     subscriber(_bill)
+    # It ignores deliveries that arrive before its start has returned, and leaves them open.
+    subscriber.running = True
     return broker
 
 
