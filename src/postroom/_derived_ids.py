@@ -15,7 +15,6 @@ costs an index lookup, and a warning is logged.
 
 import hashlib
 import json
-from collections import defaultdict
 from collections.abc import Iterator, Sequence
 from contextlib import AbstractContextManager, contextmanager, nullcontext
 from contextvars import ContextVar
@@ -67,17 +66,20 @@ class DerivedIds:
         self.consumer = consumer
         self.is_default = is_default
         """Whether `derive_ids` is unset; only puts in the handler's transaction then get them."""
-        first_consumer = cause.headers.get(MOVED_FROM, consumer)
-        self._origin = (first_consumer, tenant, cause.id, cause.headers.get(REPROCESS))
+        self._tenant = tenant
+        self._cause = cause
         self.by_content = by_content
-        self._ordinals: defaultdict[Identity, Iterator[int]] = defaultdict(count)
+        self._ordinals: dict[Identity, Iterator[int]] = {}
 
     def next_id(self, identity: Identity, content: bytes) -> str:
         """Return the id of the next message with this identity."""
         content_hash = hashlib.sha256(content).hexdigest() if self.by_content else None
         identity = (*identity, content_hash)
-        ordinal = next(self._ordinals[identity])
-        name = json.dumps([self._origin, identity, ordinal])
+        ordinal = next(self._ordinals.setdefault(identity, count()))
+        headers = self._cause.headers
+        first_consumer = headers.get(MOVED_FROM, self.consumer)
+        origin = (first_consumer, self._tenant, self._cause.id, headers.get(REPROCESS))
+        name = json.dumps([origin, identity, ordinal])
         digits = hashlib.sha256(name.encode()).hexdigest()
         return f"{digits[:8]}-{digits[8:12]}-{_VERSION_GROUP}-8{digits[12:15]}-{digits[15:27]}"
 
@@ -109,15 +111,14 @@ class BatchIds:
         warn_once(f"consumer {self.consumer}", problem, _NO_CAUSE_FIX)
         raise PutRefused(f"{_NO_CAUSE}; {_NO_CAUSE_FIX}")
 
-    @contextmanager
-    def in_handler(self) -> Iterator[None]:
-        """Refuse puts in the block, and fail even if the handler catches the refusal."""
+    def __enter__(self) -> None:
+        """Refuse puts during a handler."""
         self._in_handler = True
-        try:
-            yield
-        finally:
-            self._in_handler = False
-        if self._refused:
+
+    def __exit__(self, kind: type[BaseException] | None, *_: object) -> None:
+        """Fail even if the handler has caught the refusal."""
+        self._in_handler = False
+        if self._refused and kind is None:
             self.refuse()
 
 
@@ -148,7 +149,7 @@ def _using(ids: BatchIds | None) -> Iterator[None]:
 def refusing_puts_without_cause() -> AbstractContextManager[None]:
     """Return the block for a handler of a batch."""
     ids = current_ids.get()
-    return ids.in_handler() if isinstance(ids, BatchIds) else nullcontext()
+    return ids if isinstance(ids, BatchIds) else nullcontext()
 
 
 def requested_ids() -> DerivedIds | BatchIds | None:

@@ -6,8 +6,9 @@ from dataclasses import dataclass
 
 import pytest
 import sqlalchemy as sa
+from sqlalchemy.ext.asyncio import create_async_engine
 
-from postroom import Context, Message, Postroom, RetryAfter, Source, events, message
+from postroom import AsyncContext, Context, Message, Postroom, RetryAfter, Source, events, message
 from postroom.connections import sqlite3_transactions
 from postroom.consumer import Consumer
 from tests.support import postgresql
@@ -69,6 +70,45 @@ async def test_a_total_on_a_shared_row_is_right(app, mode):
             app.put(session, Measured(sensor))
 
     assert await total_after(app, put) == COUNT
+
+
+_SLOW_COMMITS = """
+create table seen (number int);
+create function wait() returns trigger language plpgsql as
+    $$ begin perform pg_sleep(0.01); return null; end $$;
+create constraint trigger wait after insert on seen initially deferred
+    for each row execute function wait()
+"""
+
+
+@pytest.mark.parametrize(("isolation", "most"), [("READ COMMITTED", 2), ("REPEATABLE READ", 1)])
+async def test_a_handler_sees_the_commit_during_which_its_transaction_began(app, isolation, most):
+    with app.begin() as session:
+        session.execute(sa.text(_SLOW_COMMITS))
+        url = session.get_bind().url.set(drivername="postgresql+asyncpg")
+    engine = create_async_engine(url, isolation_level=isolation)
+    app = Postroom.from_engine(engine, broker="memory:")
+    in_use = []
+
+    @app.consumer("statistics").on(Measured)
+    async def number(_event: Measured, context: AsyncContext):
+        await context.connection.execute(sa.text("insert into seen select count(*) from seen"))
+
+    def observe(event):
+        if isinstance(event, events.Committed):
+            in_use.append(engine.pool.checkedout() + 1)
+
+    async with app, app.running_consumer(app.consumers[0].within(observers=[observe])):
+        async with app.begin() as session:
+            await app.put(session, *map(Measured, range(COUNT)))
+        async with app.running_relay():
+            await until(lambda: len(in_use) == COUNT)
+        async with app.begin() as session:
+            numbers = await session.scalars(sa.text("select number from seen order by 1"))
+    await engine.dispose()
+
+    assert list(numbers) == list(range(COUNT))
+    assert max(in_use) == most
 
 
 @pytest.mark.parametrize("batch", [1, 10])

@@ -34,6 +34,10 @@ class HandlerCommits(Protocol):
     is_used: bool
     """Whether the run has had a savepoint, or has needed one."""
 
+    def is_reusable(self) -> bool:
+        """Return whether the next handler of a batch can use this object as it is."""
+        ...
+
     def during_handler(self, *, has_savepoint: bool) -> AbstractAsyncContextManager[object]:
         """Surround the handler; what it leaves uncommitted is kept if it returns."""
         ...
@@ -73,6 +77,9 @@ class _ConnectionCommits:
         self._is_in_batch = is_in_batch
         self._savepoint: str | None = None
         self._is_lost = self.is_used = False
+
+    def is_reusable(self) -> bool:
+        return not self.is_used
 
     def during_handler(self, *, has_savepoint: bool) -> AbstractAsyncContextManager[object]:
         connection = self._joined.connection

@@ -19,7 +19,7 @@ The application's `after_commit` listeners run only at the real commit.
 from collections.abc import AsyncIterator, Callable, Iterator
 from contextlib import ExitStack, asynccontextmanager, contextmanager, suppress
 from functools import partial
-from typing import Any
+from typing import Any, Self
 from weakref import WeakKeyDictionary, WeakSet
 
 from sqlalchemy import Connection, Engine, event
@@ -67,40 +67,57 @@ class SessionCommits:
             raise NoTransaction(ended)
         self._session = session
         self._outer = outer
+        self._binds = len(outer._connections)
         self._ended = ended
         self._run: Callable[..., Any] = greenlet_spawn if awaited else call_at_once
         self._before = {name: getattr(session, name) for name in _DURING_BLOCK}
+        self._connections = connections_of(session)
         self._undo: ExitStack | None = None
         self._puts: SavepointPuts | None = None
         self._is_lost = self._has_refused = self.is_used = False
 
-    @asynccontextmanager
-    async def during_handler(self, *, has_savepoint: bool) -> AsyncIterator[None]:
+    def is_reusable(self) -> bool:
+        """Return whether the next handler of a batch can use this object as it is."""
+        outer = self._outer
+        is_same = self._session._transaction is outer and len(outer._connections) == self._binds
+        return is_same and not self.is_used
+
+    def during_handler(self, *, has_savepoint: bool) -> Self:
         """Surround a handler; what it leaves uncommitted is kept if it returns."""
-        session = self._session
-        connections = connections_of(session)
-        for connection in connections:
-            vars(connection)["commit"] = session.commit
-        close_state = session._close_state
-        self._intercept(has_savepoint=has_savepoint)
+        self._has_savepoint = has_savepoint
+        return self
+
+    async def __aenter__(self) -> None:
+        """Intercept commits and rollbacks; a generator would slow each handler of a batch."""
+        session, outer = self._session, self._outer
+        for connection in self._connections:
+            connection.__dict__["commit"] = session.commit
+        self._close_state = session._close_state
+        session.__dict__["begin"] = self._begin
+        if session.twophase:
+            outer.__dict__["commit"] = _refuse_two_phase
+        elif self._has_savepoint or outer.nested:
+            self._set_aside()
+        else:
+            outer.__dict__.update(commit=self._first_commit, close=self._lose)
+
+    async def __aexit__(self, _kind: object, error: BaseException | None, _trace: object) -> None:
+        """Keep or undo the rest, and restore the session."""
         try:
-            yield
-            if self._is_lost:
+            if error is not None or self._is_lost:
                 await self._roll_back_rest()
             elif self.is_used:
-                await self._commit_rest(close_state)
-        except BaseException as error:
-            await self._roll_back_rest()
-            if not (self._has_refused and isinstance(error, Exception)):
-                raise
+                await self._commit_rest(self._close_state)
         finally:
-            for connection in connections:
-                vars(connection).pop("commit", None)
-            del vars(session)["begin"]
+            for connection in self._connections:
+                connection.__dict__.pop("commit", None)
+            del self._session.__dict__["begin"]
             self._restore()
-        if self._is_lost:
+        if self._is_lost and (
+            error is None or (self._has_refused and isinstance(error, Exception))
+        ):
             raise SavepointNeededError
-        if self._puts is not None and self._puts.discarded:
+        if error is None and self._puts is not None and self._puts.discarded:
             _log.warning("a message is not sent: %s", self._puts.describe_discarded())
 
     @asynccontextmanager
@@ -110,10 +127,11 @@ class SessionCommits:
         puts = self._set_aside()
         try:
             yield
-            await self._commit_rest(close_state)
         except BaseException:
             await self._roll_back_rest()
             raise
+        else:
+            await self._commit_rest(close_state)
         finally:
             self._restore()
         if puts.discarded:
@@ -127,20 +145,14 @@ class SessionCommits:
             await self._run(session.commit)
             ignore_last_commit(session)
 
-    def _intercept(self, *, has_savepoint: bool) -> None:
-        session, outer = self._session, self._outer
-        vars(session)["begin"] = self._begin
-        if session.twophase:
-            vars(outer)["commit"] = _refuse_two_phase
-        elif has_savepoint or outer.nested:
-            self._set_aside()
-        else:
-            vars(outer).update(commit=self._first_commit, close=self._lose)
-
     async def _commit_rest(self, close_state: Any) -> None:
         """Write the queued puts, and keep the work from the next handler's rollback."""
         self._session._close_state = close_state  # `close_resets_only=False` makes a close final
-        await self._run(self._session.commit)
+        try:
+            await self._run(self._session.commit)
+        except BaseException:
+            await self._roll_back_rest()
+            raise
 
     async def _roll_back_rest(self) -> None:
         if self.is_used:
@@ -200,8 +212,8 @@ class SessionCommits:
         return self._puts
 
     def _release_outer(self) -> None:
-        vars(self._outer).pop("commit", None)
-        vars(self._outer).pop("close", None)
+        self._outer.__dict__.pop("commit", None)
+        self._outer.__dict__.pop("close", None)
 
     def _restore(self) -> None:
         if self._undo is None:

@@ -58,7 +58,7 @@ class Attempts:
         self.calls = Calls(parts)
         self.batches = Batches(parts, self.failures)
 
-    async def run(self, attempt: Attempt) -> AttemptOutcome:  # noqa: C901 - all the steps
+    async def run(self, attempt: Attempt) -> AttemptOutcome:  # noqa: C901, PLR0915 - all the steps
         """Apply the message unless it has already taken effect, and return the outcome."""
         message = attempt.message
         self._running.begin(attempt)
@@ -87,6 +87,7 @@ class Attempts:
                     raise EndedByHandler(reason)
 
                 # 4. Call the handler, unless a cancellation, a pause or a stop came meanwhile.
+                await transaction.take_turn()
                 if cancellation := self._cancellations.of(message.id):
                     raise cancellation
                 attempt.admission.start()
@@ -105,6 +106,8 @@ class Attempts:
                     await self._versions.wake_successor(transaction.joined, message)
                 progress.handled = True
                 self._emit(events.Handled(consumer=self._options.name, message=message))
+                if transaction.turn and message.key is not None and attempt.backlog.waiting():
+                    attempt.backlog.free_slot()  # another key takes steps 1 to 3 during the commit
                 return Result.DONE
 
             # 6. Run steps 2 to 5, and commit. A handler without a transaction takes those of

@@ -12,12 +12,23 @@ from postroom.abilities.store_extensions import CallGroups
 from postroom.connections.outages import caused_by_server, outage
 from postroom.connections.transaction import JoinedTransaction
 from postroom.consumer.failures import inbox_error, reason_of
+from postroom.consumer.handler_functions import is_async
 from postroom.consumer.options import ConsumerOptions
-from postroom.consumer.transactions.executor import Executor, RollBack, Transaction, Work
+from postroom.consumer.transactions.executor import (
+    Executor,
+    RollBack,
+    Transaction,
+    Work,
+    statement_work,
+)
 from postroom.diagnostics import Problem
 from postroom.errors import StoreError, StoreUnavailable
 from postroom.statement import Statement
 from postroom.store import Local, Located, SnapshotCheck, Store, driver_of
+
+_IS_READ_COMMITTED = Statement(
+    "select 1 where current_setting('transaction_isolation') = 'read committed'", [{}]
+)
 
 
 class ReadFromReplicaError(StoreUnavailable):
@@ -87,6 +98,20 @@ async def stale_reads(options: ConsumerOptions, executor: Executor) -> Problem |
         fix='set the connections to READ COMMITTED, as with isolation_level="READ COMMITTED" in '
         "SQLAlchemy",
     )
+
+
+async def may_begin_during_commit(options: ConsumerOptions, executor: Executor) -> bool:
+    """Return whether a sequential consumer may write an inbox row while the last message commits.
+
+    The next handler starts after that commit and must see it. So no earlier statement may take a
+    snapshot, and `begin` must be a library's, which reads nothing. SQLite has one write lock, and
+    threads would lose the gain in waking each other.
+    """
+    is_sequential = options.concurrency is None and not options.handlers.has_calls
+    is_suitable = driver_of(options.store) == "postgresql" and not executor.must_confirm
+    if not (is_sequential and is_suitable and all(map(is_async, options.handlers))):
+        return False
+    return bool(await executor.dry_run(statement_work(_IS_READ_COMMITTED)))
 
 
 MISMATCH = (

@@ -37,7 +37,12 @@ from postroom.consumer.failures import (
 )
 from postroom.consumer.options import ConsumerOptions
 from postroom.consumer.pause import ConsumerPause
-from postroom.consumer.transactions.checks import ReadFromReplicaError, on_primary, stale_reads
+from postroom.consumer.transactions.checks import (
+    ReadFromReplicaError,
+    may_begin_during_commit,
+    on_primary,
+    stale_reads,
+)
 from postroom.consumer.transactions.commit_check import (
     NO_BACKLOG,
     NOT_VISIBLE,
@@ -333,6 +338,8 @@ class ConsumerDatabase:
                     await self._require_commits()
                     await self._record_retention()
                     await self._enable_fence()
+                    if await may_begin_during_commit(self._options, self.executor):
+                        self.executor.turn = asyncio.Lock()
                     self.is_begin_verified = True
         except SettingsError:
             raise

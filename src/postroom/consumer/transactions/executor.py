@@ -35,7 +35,7 @@ from postroom.connections.at_once import Awaited
 from postroom.connections.await_check import HookAwaitCheck, is_sqlalchemy, running_task_or_thread
 from postroom.connections.commit_guard import CommitGuard
 from postroom.connections.detect import raises_commit_errors
-from postroom.connections.handler_commits import commits_of
+from postroom.connections.handler_commits import HandlerCommits, commits_of
 from postroom.connections.idle import handler_pools
 from postroom.connections.interrupts import (
     closed_sessions,
@@ -108,6 +108,8 @@ class Executor:
         # Spare threads for the consumer's own writes, which must not wait for slow handlers.
         self._threads = ThreadPool(slot_count(options) + 2, f"postroom-{options.name}")
         self._queue = ConnectionQueue(self._warn_of_limit)
+        self.turn: asyncio.Lock | None = None
+        """Set if the next transaction may begin during a commit; handlers then wait for it."""
 
     async def run[T](
         self, work: Work[T], cause: Message | None = None, span: ProcessSpan = NO_SPAN
@@ -168,7 +170,7 @@ class Executor:
         """Stop the handler threads."""
         self._threads.close()
 
-    async def _transact[T](  # noqa: C901, PLR0915 - one block from `begin` to the commit
+    async def _transact[T](  # noqa: C901, PLR0912, PLR0915 - one block from `begin` to the commit
         self, work: Work[T], cause: Message | None, span: ProcessSpan, job: Job
     ) -> T:
         """Begin, work and commit, in the job's task or thread."""
@@ -220,6 +222,8 @@ class Executor:
         finally:
             scope.is_committing = False
             scope.runner = scope.joined = None
+            if transaction is not None and transaction.turn is not None:
+                transaction.turn.release()
         # `begin` suppressed the error. Returning would acknowledge a message that had no effect.
         self.must_confirm = True
         raise failure
@@ -266,6 +270,7 @@ class Transaction:
     """An open transaction from the user's `begin`, in which handlers can be called."""
 
     __slots__ = (
+        "_commits",
         "_executor",
         "_handler_name",
         "_job",
@@ -275,6 +280,7 @@ class Transaction:
         "joined",
         "listeners",
         "scope",
+        "turn",
     )
 
     def __init__(self, executor: Executor, job: Job, connection: Any, scope: ContextScope) -> None:
@@ -283,7 +289,10 @@ class Transaction:
         self.connection = connection
         self.scope = scope
         self.has_handler = False
+        self.turn: asyncio.Lock | None = None
+        """`Executor.turn`, once this transaction holds it."""
         self._handler_name = ""
+        self._commits: HandlerCommits | None = None
         watch_sqlalchemy()
         self.listeners: list[Callable[[], Awaitable[None]]] = []
         """The `after_commit` listeners of the sessions that have joined it."""
@@ -295,6 +304,12 @@ class Transaction:
         else:
             self.joined = join(connection)
             self._outbox = ScopedSyncOutbox(executor.sync_outbox, connection, scope)
+
+    async def take_turn(self) -> None:
+        """Wait until the previous handler's transaction has ended, if they may overlap."""
+        if (turn := self._executor.turn) is not None:
+            await turn.acquire()
+            self.turn = turn
 
     def context(self, message: Message, attempt: int | None, span: ProcessSpan) -> object:
         """Return the context that a handler receives with the event."""
@@ -341,7 +356,10 @@ class Transaction:
         self.scope.has_returned = False
         executor, name = self._executor, self._handler_name
         has_savepoint = executor.options.savepoint_commits or name in executor.committing_handlers
-        commits = self.scope.commits = commits_of(self.joined, is_in_batch=guard is None)
+        commits = self._commits
+        if commits is None or not commits.is_reusable():
+            commits = self._commits = commits_of(self.joined, is_in_batch=guard is None)
+        self.scope.commits = commits
         try:
             with guard or _NOTHING:
                 async with commits.during_handler(has_savepoint=has_savepoint):
