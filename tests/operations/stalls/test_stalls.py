@@ -11,7 +11,7 @@ import pytest
 from rich.console import Console
 from sqlalchemy import create_engine, make_url, text
 
-from postroom import Message, Postroom, Settings
+from postroom import Message, Postroom, Settings, events
 from postroom.abilities.workers import HandlerStats
 from postroom.checks.finding import POSTROOM
 from postroom.cli.views.status import overview_screen
@@ -487,16 +487,36 @@ async def _waits_for(operations, message_id, codes):
     return [wait.code for wait in (await operations.timeline(message_id)).waits] == codes
 
 
-async def test_an_outage_in_which_every_message_pauses_names_none(shop):
-    options = {"billing": PAUSES | {"mode": "store-first"}}
+@pytest.mark.parametrize("mode", ["store-first", "direct"])
+async def test_an_outage_in_which_every_message_pauses_names_none(shop, mode):
+    options = {"billing": PAUSES | {"mode": mode}}
     async with shop.deployed(options=options, billing="paid") as app:
         for key in "abc":
             shop.put(app, "paid", key, error=TimeoutError("no route"))
         await shop.publish(app)
         async with shop.running(app):
+            await until(lambda: _rolled_back(shop) >= 10)
             await until(lambda: _is_paused(app))
 
             assert warnings_of(await Operations(app).status()) == []
+
+
+@pytest.mark.parametrize("mode", ["store-first", "direct", "broker"])
+async def test_a_message_that_keeps_pausing_lets_the_only_handler_run_other_keys(shop, mode):
+    options = {"billing": PAUSES | {"mode": mode, "lease": 600}}
+    async with shop.deployed(options=options, billing="paid") as app:
+        shop.put(app, "paid", "a", error=TimeoutError("customer 7"))
+        for key in "abcdef":
+            shop.put(app, "paid", key)
+        await shop.publish(app)
+        async with shop.running(app):
+            await shop.handled(5)
+
+    assert sorted(effect[1] for effect in shop.effects) == list("bcdef")
+
+
+def _rolled_back(shop):
+    return sum(isinstance(event, events.RolledBack) for event in shop.events)
 
 
 async def _codes(app):

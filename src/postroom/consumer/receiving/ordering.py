@@ -77,6 +77,9 @@ class KeyScheduler:
         self._starting = 0
         self._stopping = False
         self._is_paused = False
+        self._paused_by: Delivery | None = None
+        self._last_key: str | None = None
+        """The key of a delivery that has caused two pauses in a row."""
         self._waits: set[asyncio.Task[None]] = set()
         """Tasks that only wait, and then free slots."""
         for job in self._active.jobs:
@@ -99,7 +102,13 @@ class KeyScheduler:
             await asyncio.wait(running, timeout=within)
 
     def resume(self) -> None:
-        """Continue with the deliveries that were kept, in their order."""
+        """Continue with the deliveries that were kept, in their order.
+
+        A key that keeps pausing goes last, or the only slot would never try another.
+        """
+        if (key := self._last_key) is not None:
+            self._arrived = deque(sorted(self._arrived, key=lambda each: each.message.key == key))
+            self._last_key = None
         self._is_paused = False
         self._schedule()
 
@@ -264,6 +273,9 @@ class KeyScheduler:
         result = await self._work(delivery, backlog)
         if isinstance(result, Unavailable):
             self._is_paused = True
+            if self._paused_by is delivery:
+                self._last_key = delivery.message.key
+            self._paused_by = delivery
             later_parts.appendleft([delivery])
             return
         key = delivery.message.key

@@ -24,6 +24,7 @@ from datetime import timedelta
 from functools import partial
 
 from postroom import events
+from postroom._internal.cache import BoundedCache
 from postroom._observers import Observers
 from postroom.abilities.failover import CommitsLostError, OtherServerError
 from postroom.abilities.reserved_rows import LEASE_LOST, met_other_attempt
@@ -32,7 +33,7 @@ from postroom.abilities.workers import INTERRUPTED, running_in
 from postroom.consumer.attempts.admission import NOT_ADMITTED, Admission, RateToken, Slot
 from postroom.consumer.attempts.request import Attempt, LeasedRow
 from postroom.consumer.attempts.shared import SharedParts
-from postroom.consumer.concurrency import runs_in_sequence, slot_count
+from postroom.consumer.concurrency import orders_keyless, runs_in_sequence, slot_count
 from postroom.consumer.derived import stalled_after
 from postroom.consumer.failures import reason_of
 from postroom.consumer.rate_limit import RateLimit, RateLimiter
@@ -43,7 +44,7 @@ from postroom.consumer.stored.handovers import Handovers
 from postroom.consumer.stored.lanes import OccupiedLanes, Takeovers
 from postroom.consumer.stored.outcomes import HANDLED, RowOutcomes
 from postroom.consumer.stored.peers import Peers
-from postroom.consumer.stored.read_ahead import ReadAhead, Row, rows_of
+from postroom.consumer.stored.read_ahead import Key, ReadAhead, Row, rows_of
 from postroom.consumer.stored.reading import SETTLE_DELAY, ReadPlanner
 from postroom.consumer.stored.reidentification import Reidentification, Verdicts
 from postroom.consumer.stored.task_steps import TaskSteps
@@ -123,6 +124,8 @@ class InboxWorker(RouteWorker):
         self._store_lock = asyncio.Lock()
         self.is_finishing = False
         self._is_read_outdated = False
+        self._paused_at = BoundedCache[Key, float]()
+        """The keys that have caused a pause go last, or the only slot would never try another."""
         self._tasks: set[asyncio.Task[None]] = set()
         # The slots are first come, first served, and many deliveries may be waiting for them.
         competes = consumer.broker is not None and consumer.mode != "store-first"
@@ -334,6 +337,8 @@ class InboxWorker(RouteWorker):
             self._takeovers.mark_recovered(lanes, rows, abandoned=self.leases.abandoned, now=now)
         for message_id in self._takeovers.contested_ids(lanes, rows):
             self._database.locks.note_contested(message_id)
+        if self._paused_at:
+            rows.sort(key=lambda row: self._paused_at.get(row.key, 0))
         self._ahead.add(rows)
         given_up = rows_of([settled.entry for settled in todo.give_up], lanes)
         for row, settled in zip(given_up, todo.give_up, strict=True):
@@ -573,6 +578,8 @@ class InboxWorker(RouteWorker):
         """Leave the rows to a later read, without counting an attempt."""
         if outcome is not NOT_ADMITTED:
             self._pause_once(outcome.reason)
+            if rows[0].entry.message.key is not None or not orders_keyless(self._consumer):
+                self._paused_at[rows[0].key] = time.monotonic()
         for row in rows:
             self._abort(row)
 
@@ -589,6 +596,7 @@ class InboxWorker(RouteWorker):
                 self._ahead.finish(row, outcome)
         if outcome is HANDLED and self.outage.failures and not self.outage.active:
             self.outage.confirmed()
+            self._paused_at.clear()
         was_retry = rows[0].entry.error is not None  # its settle frees the held rows of its key
         more_will_finish = self._ahead.queued or self._ahead.running
         if outcome is not HANDLED or was_retry:
