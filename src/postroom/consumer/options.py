@@ -146,8 +146,8 @@ class ConsumerOptions:
     and never waits for more. Its handlers share the state of that transaction, such as a
     `set local`, so set such a value for every message."""
     prefetch: int | None = None
-    """The number of messages fetched ahead; by default eight per handler or two batches, and 16
-    at least."""
+    """The number of messages fetched ahead; by default 16, or eight for each of `concurrency`
+    handlers, or two batches."""
     starts: int = 3
     """After the process has died this many times while handling a message, the message is
     dead-lettered without another run."""

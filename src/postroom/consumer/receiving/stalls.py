@@ -21,8 +21,6 @@ from postroom.consumer.receiving.ordering import KeyScheduler, slot_of
 from postroom.store import driver_of
 
 _GROWTH = 4
-_MIN_PREFETCH = 16
-"""Lets acknowledgements be combined; with more, slow handlers would meet a broker's timeout."""
 _MAX_PREFETCH = 4096
 _MAX_BYTES = 64 * 2**20
 _SHRINK_AFTER = 60.0
@@ -46,8 +44,10 @@ class StallMonitor:
         self._acks = acks
         self._active = parts.active
         self._running = parts.running
-        window = slot_count(parts.options) * max(8, parts.options.batch * 2)
-        self._normal = parts.options.prefetch or max(window, _MIN_PREFETCH)
+        slots = slot_count(parts.options)
+        # With 16, acknowledgements combine; with more, slow handlers would meet a broker's timeout.
+        per_handler = 16 if slots == 1 and parts.options.concurrency is None else 8
+        self._normal = parts.options.prefetch or slots * max(per_handler, parts.options.batch * 2)
         self.prefetch = self._normal
         """The window of this subscription, and of the next."""
         self._last_stall = 0.0
