@@ -2,7 +2,7 @@
 
 import asyncio
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import suppress
+from contextlib import nullcontext, suppress
 from contextvars import copy_context
 
 import pytest
@@ -243,15 +243,51 @@ async def test_a_refused_commit_fails_the_attempt_even_if_it_is_caught(on_server
         ("select count(*) from pg_class", Result.DONE),
     ],
 )
+@pytest.mark.parametrize("who", ["second", "handler"])
 async def test_another_connection_may_not_use_a_table_that_a_session_has_committed_to(
-    on_server, sql, result
+    on_server, who, sql, result
 ):
-    def service(_session, _order, _context):
-        with own_session(on_server) as own:
-            own.add(Effect(number=1))
-            own.commit()
+    def service(session, _order, _context):
+        with own_session(on_server) if who == "second" else nullcontext(session) as writer:
+            writer.add(Effect(number=1))
+            writer.commit()
         with on_server.engine.connect() as connection:
             connection.execute(sa.text(sql))
 
     assert await deliver(on_server.calling(service, retry=ONCE), ORDER) == [result]
     assert on_server.numbers() == ([1] if result is Result.DONE else [])
+
+
+async def test_another_connection_may_read_a_table_with_uncommitted_or_undone_writes(on_server):
+    def service(session, _order, _context):
+        session.commit()
+        session.execute(INSERT, {"number": -1})
+        session.rollback()
+        session.commit()
+        with session.begin_nested():
+            session.execute(INSERT, {"number": 1})
+        with on_server.engine.connect() as connection:
+            assert not connection.scalars(sa.select(Effect)).all()
+
+    assert await deliver(on_server.calling(service, retry=ONCE), ORDER) == [Result.DONE]
+    assert on_server.numbers() == [1]
+
+
+@pytest.mark.parametrize("fix", ["", "roll back first", "separate"])
+async def test_a_session_in_a_failed_transaction_names_both_fixes(on_server, fix):
+    def service(session, order, _context):
+        try:
+            session.execute(sa.text("select * from missing"))
+        except sa.exc.DBAPIError:
+            if fix == "roll back first":
+                session.rollback()
+            with separate_commits() if fix == "separate" else nullcontext():
+                create(own := own_session(on_server), order)
+                own.close()
+            session.rollback()
+
+    consumer = on_server.calling(service, retry=ONCE, savepoint_commits=True)
+
+    assert await deliver(consumer, ORDER) == [Result.DONE if fix else Result.DEAD]
+    assert on_server.numbers() == ([1] if fix else [])
+    assert fix or "roll the failed session back first" in str(on_server.errors())

@@ -21,6 +21,7 @@ from postroom.connections.await_check import is_sqlalchemy
 from postroom.connections.clients import SyncClient
 from postroom.connections.commit_guard import SavepointNeededError, commits_blocked
 from postroom.connections.detect import client_name
+from postroom.connections.second_transactions import running_handler
 from postroom.connections.steps import savepoint_name
 from postroom.connections.transaction import JoinedTransaction, join
 from postroom.statement import Statement
@@ -132,12 +133,18 @@ class _ConnectionCommits:
             await self._run(joined, "release")
         self._savepoint = savepoint_name()
         await self._run(joined, "begin")
+        self._note_end(is_commit=True)
 
     async def _roll_back(self, joined: JoinedTransaction) -> None:
         if self._savepoint is None:
             self._is_lost = self.is_used = True
             raise SavepointNeededError
         await self._run(joined, "undo")
+        self._note_end(is_commit=False)
+
+    def _note_end(self, *, is_commit: bool) -> None:
+        if (handler := running_handler()) is not None:
+            handler.note_end([self._joined.connection], is_commit=is_commit)
 
     async def _run(self, joined: JoinedTransaction, verb: str) -> None:
         is_mssql = joined.client.database(joined.connection) == "mssql"

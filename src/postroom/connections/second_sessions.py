@@ -4,8 +4,8 @@ A session joins the handler's transaction if it begins in the handler's task or 
 pool of one of the handler's connections at the same isolation level. It gets a `Connection` of its
 own on the handler's database session, and its transaction is a savepoint there. Every other
 connection that the handler opens refuses a commit that has certainly written. It also refuses a
-statement on a table that a joined session has committed to: it would read stale rows, or wait
-forever for the handler's own locks.
+statement on a table that the handler or a joined session has committed to: it would read stale
+rows, or wait forever for the handler's own locks.
 
 Invariant: a session's rollback undoes only that session's work, or the attempt fails. A savepoint
 covers all later statements, so that of a session which has only read is released before anyone else
@@ -19,6 +19,7 @@ from functools import partial
 from typing import Any
 
 from sqlalchemy import Connection, Engine, event
+from sqlalchemy.exc import DBAPIError
 from sqlalchemy.orm import Session, SessionTransaction
 from sqlalchemy.orm.session import SessionTransactionState
 from sqlalchemy.util import greenlet_spawn
@@ -27,6 +28,7 @@ from postroom._derived_ids import connections_in_use
 from postroom.connections import mssql, mysql
 from postroom.connections.await_check import is_sqlalchemy, running_task_or_thread
 from postroom.connections.commit_guard import SavepointNeededError
+from postroom.connections.outages import code_of
 from postroom.connections.second_transactions import RunningHandler, running_handler
 from postroom.connections.sqlalchemy import begin_on_sqlite
 from postroom.connections.sqlalchemy_savepoints import (
@@ -45,6 +47,7 @@ from postroom.connections.sqlalchemy_sessions import (
     sync_target,
     wrap_connect,
 )
+from postroom.connections.sqlstates import IN_FAILED_TRANSACTION
 from postroom.connections.steps import savepoint_name
 
 _SEPARATE = "`with postroom.connections.separate_commits():`"
@@ -54,9 +57,13 @@ _REFUSED = (
     f"`Postroom.from_engine`, or allow that commit in {_SEPARATE}"
 )
 _STALE = (
-    "the handler uses the table {} on a connection of its own, which cannot see what its session "
-    "has committed there until the handler ends; use `context.connection` or a session of the same "
-    f"engine, or put the first session in {_SEPARATE}"
+    "the handler uses the table {} on a connection of its own, which cannot see what the handler "
+    "has committed there until it ends; use `context.connection` or a session of the engine that "
+    f"you pass to `Postroom.from_engine`, or write on a session in {_SEPARATE}"
+)
+_FAILED = (
+    "a second session shares the handler's transaction, in which a statement has failed; roll the "
+    f"failed session back first, or open the second in {_SEPARATE}"
 )
 _MIXED = (
     "a session of the handler has rolled back, which would also undo what another of its sessions "
@@ -76,6 +83,8 @@ _CHANGED_TABLE = re.compile(
     r"(?:\S+\.)?[\"`\[]?(\w+)",
     re.IGNORECASE,
 )
+_EXAMINED = 300
+"""Characters of a statement in which to look for the table that it changes."""
 _STARTS_WITH_CTE = re.compile(r"\s*with\b", re.IGNORECASE)
 _CHANGES_SCHEMA = re.compile(
     r"\s*(create|alter|drop|rename|truncate)\s+(?!temporary\b)", re.IGNORECASE
@@ -108,8 +117,6 @@ class _SharedTransaction:
         self.members: list[JoinedConnection] = []
         """Those whose transaction is open."""
         self.has_conflict = False
-        self.committed_tables: set[str] = set()
-        """The tables that the sessions have changed, and consider committed."""
         self._user: Connection = parent
         self._is_sending = False
         self._covering: set[str] = set()
@@ -205,7 +212,6 @@ class JoinedConnection(Connection):
         self._owner = owner
         self.savepoint: str | None = None
         self.has_written = self.is_mixed = False
-        self._tables: set[str] = set()
         shared.members.append(self)
         connections_in_use[id(self)] = self
         savepoint_connections.add(self)
@@ -222,7 +228,12 @@ class JoinedConnection(Connection):
         shared.switch_to(self)
         if self.savepoint is None:
             name = savepoint_name()
-            shared.send("begin", name)
+            try:
+                shared.send("begin", name)
+            except DBAPIError as error:
+                if code_of(error) == IN_FAILED_TRANSACTION:
+                    shared.handler.refuse(_FAILED)
+                raise
             self.savepoint = name
 
     def after_statement(self, cursor: Any, statement: str, context: Any) -> None:
@@ -230,7 +241,6 @@ class JoinedConnection(Connection):
         is_write = _has_written(cursor, statement, context) or _CHANGES_SCHEMA.match(statement)
         if is_write:
             self.has_written = True
-            self._tables.update(_CHANGED_TABLE.findall(statement))
             self._shared.note_write()
         if is_write or cursor.description is None:
             self._shared.note_work(self)
@@ -269,7 +279,7 @@ class JoinedConnection(Connection):
             self._release()
             self._end()
             if self.has_written:
-                self._shared.committed_tables |= self._tables
+                self._shared.handler.note_end([self], is_commit=True)
                 self._shared.keep_writes()
 
     def _rollback_impl(self) -> None:
@@ -405,6 +415,25 @@ def _notify(session: Session, listeners: list[Callable[[Session], None]], values
         session.expire_all()
 
 
+@event.listens_for(Engine, "do_execute")
+@event.listens_for(Engine, "do_executemany")
+@event.listens_for(Engine, "do_execute_no_params")
+def _on_execute(_cursor: object, statement: str, *rest: Any) -> None:
+    handler, context = running_handler(), rest[-1]
+    if handler and context and not context.execution_options.get(INTERNAL):
+        handler.sent.add((context.root_connection, statement[:_EXAMINED]))
+
+
+@event.listens_for(Session, "after_commit")
+def _on_commit(session: Session, *, is_commit: bool = True) -> None:
+    handler = running_handler()
+    if handler and session in outer_transactions and not session.in_nested_transaction():
+        handler.note_end(connections_of(session), is_commit=is_commit)
+
+
+event.listen(Session, "after_rollback", partial(_on_commit, is_commit=False))
+
+
 class _WriteCheck:
     """Refuses the commit of a connection's writes, while the handler that opened it runs."""
 
@@ -421,10 +450,9 @@ class _WriteCheck:
         event.listen(connection, "commit", self._check, insert=True)
 
     def _before_statement(self, *, conn: Connection, statement: str, **_: object) -> None:
-        for shared in list(self._handler.shared.values()):
-            if _database_of(shared.parent) != _database_of(conn):
-                continue
-            for table in list(shared.committed_tables):
+        for parent, sql in self._handler.committed.copy():
+            is_same = _database_of(parent) == _database_of(conn)
+            for table in _CHANGED_TABLE.findall(sql) if is_same else ():
                 if re.search(rf"\b{table}\b", statement, re.IGNORECASE):
                     self._handler.refuse(_STALE.format(table))
 

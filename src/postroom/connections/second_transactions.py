@@ -1,7 +1,7 @@
 """Tell a handler's transaction from a second one that it has opened."""
 
 import sys
-from collections.abc import Awaitable, Callable, Iterator
+from collections.abc import Awaitable, Callable, Container, Iterator
 from contextlib import contextmanager, nullcontext
 from contextvars import ContextVar
 from importlib import import_module
@@ -22,9 +22,11 @@ class RunningHandler:
         "_refusal",
         "_token",
         "after_commit",
+        "committed",
         "connection",
         "is_running",
         "runner",
+        "sent",
         "shared",
     )
 
@@ -39,6 +41,17 @@ class RunningHandler:
         self._refusal: str | None = None
         self.shared: dict[object, Any] = {}
         """By each of the handler's connections that a session has joined."""
+        self.sent: set[tuple[Any, str]] = set()
+        """The start of each statement since its connection's last commit or rollback."""
+        self.committed: set[tuple[Any, str]] = set()
+        """Those that the handler considers committed, by the handler's connection."""
+
+    def note_end(self, connections: Container[object], *, is_commit: bool) -> None:
+        """Record a commit or rollback that has only ended a savepoint."""
+        ended = {entry for entry in self.sent.copy() if entry[0] in connections}
+        self.sent -= ended
+        if is_commit:
+            self.committed |= {(getattr(each, "joins", each), sql) for each, sql in ended}
 
     def refuse(self, reason: str) -> NoReturn:
         """Raise, and fail the attempt even if the handler catches the error."""
@@ -53,6 +66,8 @@ class RunningHandler:
         """Raise after a refusal, or if a joined session has left work or has undone another's."""
         self.is_running = False
         self.connection = self.runner = None
+        self.sent.clear()
+        self.committed.clear()
         _running.reset(self._token)
         if self.shared or self._refusal:
             problems = [self._refusal, *(shared.end() for shared in self.shared.values())]
