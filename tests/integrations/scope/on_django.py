@@ -14,7 +14,7 @@ from tests.integrations.scope.rule import OPTIONS, Scenario
 
 # ruff: noqa: PLC0415 - these imports need the settings
 BACKEND = "postroom.integrations.django.tasks.PostroomBackend"
-OPTIONAL_TABLES = ("postroom_schedule", "postroom_unique")
+OPTIONAL_TABLES = ("postroom_schedule", "postroom_unique", "postroom_worker")
 opened = set()
 
 

@@ -117,7 +117,7 @@ def fix_for(
             return f"messages wait in the outbox meanwhile; set {broker} if another is meant"
         case SettingsError() if "`begin`" in error.reason and not states_own_fix:
             return "correct the consumer's `begin`; `postroom doctor MODULE:CONSUMER` checks it"
-        case SettingsError() if not states_own_fix:
+        case SettingsError() if not (states_own_fix or error.reason.startswith("consumer ")):
             return "`postroom init` in an empty folder writes a file with every setting"
         case _:
             return ""
