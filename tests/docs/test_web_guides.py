@@ -117,6 +117,8 @@ def test_the_first_task_of_the_fastapi_guide(project):
 def test_the_fastapi_guide_with_two_workers(project):
     _, console = (one for one in blocks("docs/guides/fastapi.md") if "curl" in one.text)
     orders = range(100, 120)
+    program = project / "shop.py"
+    program.write_text(program.read_text().replace("n(postroom)", "n(postroom, metrics=True)"))
 
     with uvicorn(project, "shop:app") as url, httpx.Client(base_url=url, timeout=60) as client:
         for line, shown in re.findall(r"(?m)^\$ (.+)\n((?:(?!\$ ).*\n)*)", console.text):

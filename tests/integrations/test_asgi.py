@@ -141,7 +141,7 @@ async def until_status(request, path, status):
 
 @FRAMEWORKS
 def test_messages_are_handled_each_time_the_application_runs(shop, client_of):
-    lifespan = Lifespan(shop.postroom, shop.billing)
+    lifespan = Lifespan(shop.postroom, shop.billing, metrics=True)
 
     for order in ("1", "2"):
         with client_of(lifespan) as client:
@@ -175,6 +175,26 @@ def test_behind_a_proxy_with_a_root_path(shop, client_of):
         assert client.get("/api/ops/postroom/live").status_code == 200
 
 
+@FRAMEWORKS
+def test_a_mount_answers_only_its_status(shop, client_of):
+    shop.put("ann@example.com")
+    mail = Consumer("mail", begin=shop.begin, store=shop.postroom.store, errors={OSError: "dead"})
+
+    @mail.on(OrderPlaced)
+    def send(order, _context):
+        raise OSError(f"550 no such user: {order.order_id}")
+
+    with client_of(Lifespan(shop.postroom, mail)):
+        wait(lambda: shop.sql("select 1 from postroom_outbox where state = 'dead'"))
+    with client_of(Lifespan(shop.postroom, mail)) as client:
+        wait(lambda: get(client, "ready").is_success)
+
+        assert get(client, "health").json() == {"status": "degraded"}
+        assert get(client, "ready").json() == {"ready": True, "live": True}
+        assert get(client, "live").json() == {"ready": True, "live": True}
+        assert get(client, "metrics").status_code == 404
+
+
 def test_a_root_path_that_is_not_in_the_path(shop):
     """As with `FastAPI(root_path="/api")`, behind a proxy that strips the prefix."""
     with on_fastapi(Lifespan(shop.postroom, relay=False), root_path="/api") as client:
@@ -196,7 +216,7 @@ def test_consumers_with_their_own_stores_start_again_on_another_event_loop(shop)
 
 @pytest.mark.soak
 def test_a_test_client_inside_another(shop):
-    lifespan = Lifespan(shop.postroom, shop.billing)
+    lifespan = Lifespan(shop.postroom, shop.billing, metrics=True)
 
     with on_fastapi(lifespan) as outer:
         with on_fastapi(lifespan) as inner:
@@ -243,17 +263,16 @@ async def test_a_database_that_does_not_exist_stops_the_startup(postgresql):
 @pytest.mark.parametrize("patient", [False, pytest.param(True, marks=pytest.mark.soak)])
 async def test_a_database_that_is_down_at_startup_is_waited_for(down, patient, caplog):
     proxy, url = down
-    lifespan = Lifespan(Postroom(Settings(store=url, broker="memory:"), patient=patient))
+    postroom = Postroom(Settings(store=url, broker="memory:"), patient=patient)
 
-    async with serving(lifespan) as request:
+    async with serving(Lifespan(postroom, metrics=True)) as request:
         assert [(await request(path)).status_code for path in PATHS] == [503, 503, 200, 200]
-        assert "waits for" in (await request("/ready")).text
         assert "WARNING" in caplog.text
+        assert f":{proxy.port}" in caplog.text
         proxy.restore()
 
-        report = await until_status(request, "/ready", 200)
-
-    assert "route default" in report["parts"]
+        await until_status(request, "/ready", 200)
+        assert "route default" in postroom.health.report().parts
 
 
 @pytest.mark.parametrize("patient", [False, pytest.param(True, marks=pytest.mark.soak)])
@@ -271,7 +290,7 @@ async def test_a_consumers_database_that_is_down_stops_neither_others_nor_shutdo
         await asyncio.to_thread(shop.put, "1")
         await until(lambda: shop.handled)
 
-        assert "waits for" in (await request("/ready")).text
+        assert (await request("/ready")).status_code == 503
 
     assert asyncio.all_tasks() == before
     assert simple.keys() == ["1"]
@@ -289,7 +308,7 @@ async def test_a_relay_that_fails_is_logged_and_reported_at_once(shop, caplog):
         await asyncio.to_thread(shop.put, "1")
         report = await until_status(request, "/live", 503)
 
-        assert any("has failed" in reason for reason in report["reasons"])
+        assert report == {"ready": False, "live": False}
         await until(lambda: "relay has failed" in caplog.text)
         assert "a bug in the driver" in caplog.text
         assert (await request("/health")).status_code == 503

@@ -15,7 +15,7 @@ from shop.stock import service as stock
 from shop.tracing import start_tracing
 
 modules = (saga.module, stock.module, payment.module, shipping.module)
-messaging = Lifespan(outboxes)
+messaging = Lifespan(outboxes, metrics=True)
 
 
 async def set_up() -> None:

@@ -35,17 +35,20 @@ class Lifespan:
         relay: bool = True,
         consume: bool = True,
         monitor: Monitor | None = None,
+        metrics: bool = False,
     ) -> None:
         """Take a `postroom` and a `monitor` that are not entered yet; opens nothing.
 
         `consumers` are by default those of `postroom`. With `relay=False` or `consume=False`,
         another process does that work. The default monitor covers the consumers in any case.
+        With `metrics=True`, `routes` also serves `/metrics`, without authentication.
         """
         self._monitor = monitor or Monitor(postroom, *consumers)
         require_unique_names(map(sample_of, consumers))
         self._postroom = postroom
         self._consumers = (consumers or postroom.consumers) if consume else ()
         self._relay = relay
+        self._metrics = metrics
         self._service: Service | None = None
 
     @asynccontextmanager
@@ -71,10 +74,10 @@ class Lifespan:
             self._service = None
 
     async def routes(self, scope: Any, receive: Any, send: Any) -> None:  # noqa: ARG002
-        """Serve `/health`, `/ready`, `/live` and `/metrics`; this is an ASGI application."""
+        """Serve the status of `/health`, `/ready` and `/live`; this is an ASGI application."""
         match scope["type"]:
             case "http":
-                await respond(self._service, scope, send)
+                await respond(self._service, scope, send, metrics=self._metrics)
             case "websocket":
                 await send({"type": "websocket.close"})
             case _:

@@ -1,4 +1,7 @@
-"""Answer HTTP requests for health and metrics."""
+"""Answer HTTP requests for health and metrics.
+
+Anyone may reach a mount, so it gives no reasons: they quote errors, keys and hosts.
+"""
 
 import asyncio
 from collections.abc import Awaitable, Callable, Mapping
@@ -6,6 +9,7 @@ from typing import Any
 
 from postroom._internal.asgi_paths import path_below_mount
 from postroom._internal.logs import get_logger
+from postroom.connections.redaction import redact_error
 from postroom.errors import SettingsError
 from postroom.integrations.asgi.service import Service
 from postroom.observe.probe_server import Response, json_response
@@ -23,11 +27,15 @@ async def respond(
     service: Service | None,
     scope: Mapping[str, Any],
     send: Callable[[dict[str, Any]], Awaitable[None]],
+    *,
+    metrics: bool,
 ) -> None:
     """Send the response to one request; `service` is None outside the lifespan."""
     headers = {"cache-control": "no-store"}
     if (path := f"/{path_below_mount(scope)}") not in _PATHS:
         response = json_response(404, {"pages": _PATHS})
+    elif path == "/metrics" and not metrics:
+        response = json_response(404, {"error": "to serve metrics, pass metrics=True to Lifespan"})
     elif scope["method"] not in {"GET", "HEAD"}:
         headers["allow"] = "GET, HEAD"
         response = json_response(405, {"error": "use GET or HEAD"})
@@ -50,12 +58,12 @@ async def _answer(service: Service, path: str) -> Response:
             return Response(200, _TEXT, await service.monitor.metrics())
         if path == "/health":
             health = await service.health()
-            return json_response(health.http_status, health.document())
+            return json_response(health.http_status, {"status": health.status})
     except SettingsError as error:  # prometheus-client is missing
         return json_response(501, {"error": error.reason})
-    except Exception:  # noqa: BLE001 - the application's own collectors run in /metrics
-        _log.exception("%s failed", path)
+    except Exception as error:  # noqa: BLE001 - the application's own collectors run in /metrics
+        _log.error("%s failed", path, exc_info=redact_error(error))
         return json_response(500, {"error": "see the log"})
     report = service.report()
     passed = report.ready if path == "/ready" else report.live
-    return json_response(200 if passed else 503, report.document())
+    return json_response(200 if passed else 503, {"ready": report.ready, "live": report.live})

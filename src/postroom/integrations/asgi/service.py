@@ -124,11 +124,10 @@ class Service:
         return replace(report, parts=parts, live=report.live and not failed)
 
     async def health(self) -> HealthReport:
-        """Return the monitor's report, with the problems that only this object knows."""
+        """Return the monitor's report; it is unhealthy if a task has not started or has ended."""
         health = await self.monitor.health()
-        own = [f"{task.name} {task.problem}" for task in self._tasks if task.problem]
-        reasons = tuple(dict.fromkeys((*own, *health.reasons)))
-        return HealthReport(status="unhealthy" if own else health.status, reasons=reasons)
+        is_failing = any(task.problem for task in self._tasks)
+        return replace(health, status="unhealthy") if is_failing else health
 
     def _start(self, name: str, run: Callable[[_Task], Awaitable[None]]) -> _Task:
         self._tasks.append(_Task(name, run))
