@@ -1,13 +1,16 @@
 """Outgoing webhooks; requests go to a mock transport, or to a server on loopback."""
 
 import asyncio
+import json
 import threading
 from contextlib import suppress
+from dataclasses import dataclass
 from datetime import timedelta
 from types import SimpleNamespace
 
 import httpx
 import pytest
+from pydantic import BaseModel, Field, computed_field
 from standardwebhooks import Webhook
 
 from postroom import Query, RetryAfter, RetryPolicy, Settings, State
@@ -256,6 +259,52 @@ async def test_an_endless_response_is_cut_off(make_app, head, timeout, error):
         app = make_app(webhooks=[Endpoint("crm", url, NEW)])
         with pytest.raises((RetryAfter, HandlerTimeout), match=error):
             await deliver(app, WebhookSender(app, timeout=timeout))
+
+
+async def test_an_endpoint_gets_only_its_types(make_app):
+    app, hosts = make_app(webhooks=[endpoint("tax", types=("billing.*",))]), []
+
+    def lookup(name):
+        return endpoint(name, types=("shop.*",) if name == "crm" else ("billing.*",))
+
+    def respond(request):
+        hosts.append(request.headers["host"])
+        return httpx.Response(204)
+
+    webhooks = sender(app, respond, lookup=lookup)
+    messages = await deliver(app, webhooks, to=["tax", "crm", "bank", lookup("ledger")])
+
+    assert [message.key for message in messages] == ["crm", "bank"]
+    assert hosts == ["crm.test:8443"]
+
+
+class Line(BaseModel):
+    """A model whose own JSON differs from what it reads."""
+
+    net: int = Field(serialization_alias="netAmount")
+
+    @computed_field
+    def gross(self) -> int:
+        """The amount with tax."""
+        return self.net * 2
+
+
+@dataclass
+class Invoice:
+    """Another class with a model in it."""
+
+    line: Line
+
+
+def test_a_model_is_sent_as_its_own_json(make_app, caplog):
+    webhooks, line = sender(make_app(), print), Line(net=5)
+
+    (alone,) = webhooks.messages(line, type="paid", to="crm")
+    (nested,) = webhooks.messages(Invoice(line), type="paid", to="crm")
+
+    assert json.loads(alone.payload)["data"] == {"netAmount": 5, "gross": 10}
+    assert json.loads(nested.payload)["data"] == {"line": {"netAmount": 5, "gross": 10}}
+    assert not caplog.records
 
 
 async def test_the_settings_choose_the_endpoints(make_app):

@@ -17,7 +17,7 @@ class Endpoint:
     secret_env: str | None = field(default=None, kw_only=True)
     """The environment variable that has `secret`."""
     types: tuple[str, ...] = field(default=("*",), kw_only=True)
-    """For an endpoint of the settings: the names or patterns of the types that it gets."""
+    """The names or patterns of the types that it gets."""
     concurrency: int = field(default=1, kw_only=True)
     """How many requests it may get at once; above 1, its webhooks have no order."""
 

@@ -90,6 +90,7 @@ def encode_to(
     options: PutOptions,
     topic_of: Callable[[str], str],
     ids: DerivedIds | BatchIds | None = None,
+    choose_codec: Callable[[Any], Codec | None] = codec_of,
 ) -> Message:
     """Return the event as a message; `topic_of` maps its type name to the default topic."""
     if options and (unknown := options.keys() - _MESSAGE_OPTIONS):
@@ -106,7 +107,7 @@ def encode_to(
         key = _key_field(event, declared.key)
     if version is None and declared.version is not None and event is not None:
         version = _field(event, declared.version)
-    codec = codec_of(cls)
+    codec = choose_codec(cls)
     given_id = _given_id(options) if options else None
     message = _draft()
     message.type = declared.name

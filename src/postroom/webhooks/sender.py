@@ -10,8 +10,9 @@ import os
 import random
 import threading
 from collections.abc import Awaitable, Callable, Collection, Iterable, Sequence
+from contextlib import suppress
 from datetime import datetime
-from functools import partial
+from functools import cache, partial
 from http import HTTPStatus
 from importlib.util import find_spec
 from typing import Any, Unpack
@@ -24,12 +25,13 @@ from postroom._internal.logs import warn_once
 from postroom._internal.patterns import matches_glob
 from postroom._internal.settings_reader import suggestion
 from postroom.app.host import Host, require_sync_put
-from postroom.codecs import encode
+from postroom.codecs.encoding import encode_to
+from postroom.codecs.serializers import codec_of, models_in
 from postroom.codecs.stable_content import with_sorted_sets
 from postroom.consumer import AsyncCallContext
 from postroom.consumer.options import ConsumerArguments
 from postroom.errors import InvalidMessage, SettingsError
-from postroom.message import SENSITIVE, Message, is_sensitive
+from postroom.message import SENSITIVE, Codec, Message, is_sensitive
 from postroom.retry import RetryPolicy
 from postroom.route import local_type
 from postroom.webhooks.addresses import AddressGuard, Resolver, resolve
@@ -147,12 +149,12 @@ class WebhookSender:
     ) -> Sequence[Message]:
         """Return a message for each endpoint, for any `put`; its id is the `webhook-id`.
 
-        `to` has the endpoints or their names; by default, those of the settings whose `types`
-        match. Of an `Endpoint`, only the name and `concurrency` are used. A dict needs a `type`.
+        `to` has the endpoints or their names; by default, those of the settings. Each gets only
+        the events that match its `types`. A dict needs a `type`.
         """
         if isinstance(event, bytes | Message):
             raise InvalidMessage("a webhook takes an event or a dict, which it encodes as JSON")
-        encoded = encode(event, type=type)
+        encoded = encode_to(event, {"type": type}, str, choose_codec=_codec_for_webhooks)
         if "json" not in encoded.content_type or not encoded.payload:
             raise InvalidMessage(f"a webhook is JSON, but {encoded.type} is not; send a dict")
         fields = {"type": encoded.type, "timestamp": self.consumer.clock.now().isoformat()}
@@ -190,7 +192,7 @@ class WebhookSender:
                 "`lookup` and name the endpoints in `to`"
             )
         if to is None:
-            to = [endpoint for endpoint in known.values() if matches_glob(endpoint.types, kind)]
+            to = known
         recipients = {}
         for given in to if isinstance(to, Iterable) and not isinstance(to, str) else [to]:
             name = given.name if isinstance(given, Endpoint) else given
@@ -198,13 +200,21 @@ class WebhookSender:
                 raise InvalidMessage("`to` takes endpoints, or their names as strings")
             if name not in known and self._lookup is None:
                 raise InvalidMessage(f"no endpoint is called {name!r}; {suggestion(name, known)}")
-            recipient = known.get(name, given)
-            recipients[name] = recipient.concurrency if isinstance(recipient, Endpoint) else 1
+            described = [each for each in (known.get(name), given) if isinstance(each, Endpoint)]
+            if all(matches_glob(endpoint.types, kind) for endpoint in described):
+                recipients[name] = described[0].concurrency if described else 1
         return recipients
 
     async def _request_to_endpoint(self, message: Message, context: AsyncCallContext) -> None:
         name = message.headers.get("endpoint") or message.key or ""
-        endpoint, trusted = await self._find(name, context)
+        kind = message.headers.get("event", "")
+        # The settings' `types` were applied by the put, whose release may be newer.
+        configured = next((each for each in self._app.settings.webhooks if each.name == name), None)
+        endpoint = configured or await self._look_up(name, context)
+        trusted = configured is not None or self._trusts_lookup
+        if configured is None and not matches_glob(endpoint.types, kind):
+            context.note(f"not sent: the types of {name} do not include {kind}")
+            return
         if endpoint.concurrency > 1 and message.key == name:
             warn_once(
                 f"consumer {self.consumer.name}",
@@ -222,17 +232,13 @@ class WebhookSender:
         )
         is_accepted = HTTPStatus.OK <= response.status < HTTPStatus.MULTIPLE_CHOICES
         if is_accepted or is_sensitive(message):  # whose error is shown without its text
-            context.note(f"HTTP {response.status} from {name} for {message.headers.get('event')}")
+            context.note(f"HTTP {response.status} from {name} for {kind}")
         if not is_accepted:
             put_at = datetime.fromisoformat(json.loads(message.payload)["timestamp"])
             age = self.consumer.clock.now() - put_at
             raise failure_of(response, self.consumer.retry, attempt=context.attempt or 1, age=age)
 
-    async def _find(self, name: str, context: AsyncCallContext) -> tuple[Endpoint, bool]:
-        """Return the endpoint, and whether it may have any address."""
-        for configured in self._app.settings.webhooks:
-            if configured.name == name:
-                return configured, True
+    async def _look_up(self, name: str, context: AsyncCallContext) -> Endpoint:
         lock = self._lookup_locks.setdefault(name, threading.Lock())
 
         def look_up() -> object:
@@ -245,7 +251,17 @@ class WebhookSender:
             endpoint = await endpoint
         if not isinstance(endpoint, Endpoint):
             raise WebhookFailed("neither the settings nor `lookup` gave an Endpoint for its key")
-        return endpoint, self._trusts_lookup
+        return endpoint
+
+
+@cache
+def _codec_for_webhooks(cls: Any) -> Codec | None:
+    """No webhook is read back, so a pydantic model is sent as its own JSON."""
+    codec = codec_of(cls)
+    with suppress(NameError, TypeError):  # the default encoding explains those
+        if codec is None and models_in(cls):
+            return Codec()
+    return codec
 
 
 def _left_to_proxy(host: str) -> list[str]:
