@@ -51,17 +51,16 @@ def test_postgresql_takes_the_strictest(options, mode):
         assert parse_url(url, {}).options.get("sslmode") == mode
 
 
-def test_postgresql_reports_what_it_does_not_enforce():
+def test_postgresql_refuses_what_it_does_not_enforce():
     for url in urls("postgresql", "channel_binding=require channel_binding=prefer"):
-        assert parse_url(url, {}).options["sslmode"] == "verify-full"
-        assert "no channel binding" in parse_url(url, {}).warnings[0]
-        with pytest.raises(ValueError, match="needs TLS"):
-            parse_url(f"{url}&host=/run/postgresql", {})
+        with pytest.raises(ValueError, match=r"cannot enforce.*sslmode=verify-full"):
+            parse_url(url, {})
     for url in urls("postgresql", "gssencmode=require gssencmode=prefer"):
         with pytest.raises(ValueError, match="cannot enforce"):
             parse_url(url, {})
     for url in urls("postgresql", "sslmode=prefer sslrootcert=ca.pem"):
-        assert "no effect" in parse_url(url, {}).warnings[0]
+        with pytest.raises(ValueError, match="ignores sslrootcert"):
+            parse_url(url, {})
 
 
 def test_sql_server_encrypts_or_refuses():

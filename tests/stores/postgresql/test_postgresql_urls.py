@@ -65,9 +65,7 @@ async def test_urls_of_other_clients_connect(secured, url, monkeypatch):
     await connect(url.format(secured[0]))
 
 
-@pytest.mark.parametrize(
-    "option", ["sslrootcert=system", "sslmode=verify-full", "channel_binding=require"]
-)
+@pytest.mark.parametrize("option", ["sslrootcert=system", "sslmode=verify-full"])
 async def test_system_certificates_reject_an_unknown_authority(secured, option):
     with pytest.raises(StoreError, match="certificate verify failed"):
         await connect(f"postgresql://{secured[0]}?sslmode=require&{option}")
@@ -83,20 +81,15 @@ async def test_an_unenforceable_security_option_is_refused(secured, option):
 
 
 @pytest.mark.parametrize("source", ["PGCHANNELBINDING", "the service file"])
-async def test_a_security_option_outside_the_url_is_reported(
-    secured, source, monkeypatch, tmp_path, caplog
-):
+async def test_a_security_option_outside_the_url_is_refused(secured, source, monkeypatch, tmp_path):
     (tmp_path / "services").write_text("[shop]\nchannel_binding=require\n")
     monkeypatch.setenv("PGSERVICEFILE", str(tmp_path / "services"))
     monkeypatch.setenv("PGCHANNELBINDING", "require")
     url = f"postgresql://{secured[0]}?sslmode=require"
 
     await connect(f"{url}&channel_binding=prefer")
-    assert not caplog.records
-    await connect(url if source.startswith("PG") else f"{url}&service=shop")
-
-    (record,) = caplog.records
-    assert f"cannot enforce channel_binding, which {source} sets" in record.message
+    with pytest.raises(SettingsError, match=f"cannot enforce channel_binding, which {source} sets"):
+        await connect(url if source.startswith("PG") else f"{url}&service=shop")
 
 
 def test_pgrequiressl_requires_tls_unless_a_mode_is_named():

@@ -25,7 +25,6 @@ POSTGRESQL = {
     "DigitalOcean, Aiven, Azure, Timescale": "postgresql://{at}?sslmode=require",
     "Supabase for Prisma": "postgresql://{at}?pgbouncer=true&connection_limit=1&schema=public",
     "Supabase on Vercel": "postgres://{at}?sslmode=require&supa=base-pooler.x",
-    "Neon": "postgresql://{at}?sslmode=require&channel_binding=require",
     "Neon, verified": "postgresql://{at}?sslmode=require&sslrootcert=system",
     "Neon, with options": "postgres://{at}?connect_timeout=60&options=-c%20work_mem%3D8MB",
     "PlanetScale": "postgresql://{at}?sslmode=verify-full&sslrootcert=system",

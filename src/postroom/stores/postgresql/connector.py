@@ -16,7 +16,6 @@ from typing import Any
 
 import asyncpg
 
-from postroom._internal.logs import get_logger
 from postroom._internal.redact import redacted
 from postroom.connections.outages import too_many_connections
 from postroom.errors import SettingsError
@@ -24,8 +23,6 @@ from postroom.stores.connecting import as_connection_error
 from postroom.stores.passwords import Login, LoginSource, Password, resolve
 from postroom.stores.postgresql.errors import CONNECT_ERRORS
 from postroom.stores.postgresql.url import ParsedUrl, parse_url, variable_of
-
-_log = get_logger(__name__)
 
 _Host = tuple[str, int | None]
 _IF_WRITABLE = "select where current_setting('transaction_read_only') = 'off'"
@@ -50,12 +47,9 @@ class Connector:
     def _url(self) -> ParsedUrl:
         # Parsed late: a program that only puts never connects, so any URL will do for it.
         try:
-            url = parse_url(self._text, os.environ)
+            return parse_url(self._text, os.environ)
         except ValueError as error:
             raise SettingsError(f"store: {redacted(self._text)} cannot be used: {error}") from None
-        for warning in url.warnings:
-            _log.warning("%s", warning)
-        return url
 
     @property
     def _timeout(self) -> float:

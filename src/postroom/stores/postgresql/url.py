@@ -2,17 +2,15 @@
 
 asyncpg sends every option that it does not know to the server as a setting, which refuses it.
 
-Without a TLS option in the URL, `PGSSLMODE` or `PGREQUIRESSL` applies. `sslmode=allow` and `prefer`
-ignore `sslrootcert`, with a warning. `verify-full` trusts the system's authorities unless the URL
-or `~/.postgresql/` has a CA file. `host`, `hostaddr` and `port` override the URL's hosts and ports.
-A refused option from the environment or a service file may be meant for another client, so the
-store logs a warning and connects without it.
+Without a TLS option in the URL, `PGSSLMODE` or `PGREQUIRESSL` applies. `verify-full` trusts the
+system's authorities unless the URL or `~/.postgresql/` has a CA file. `host`, `hostaddr` and `port`
+override the URL's hosts and ports.
 """
 
 import math
 import os
 import re
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 from configparser import ConfigParser
 from configparser import Error as ConfigError
 from contextlib import suppress
@@ -42,10 +40,6 @@ _LIBPQ = re.compile(
     r"|channel_binding|tcp_user_timeout|replication|target_session_attrs|load_balance_hosts"
 )
 """The options that libpq gets as they are; it refuses a misspelt one about security itself."""
-_NO_CHANNEL_BINDING = (
-    "asyncpg has no channel binding, so it verifies the server's certificate and host name "
-    "instead; to say so in the URL, replace channel_binding=require with sslmode=verify-full"
-)
 _VERIFY = "verify the server with sslmode=verify-full&sslrootcert=system (or your CA file)"
 _UNSUPPORTED: Mapping[str, tuple[tuple[str, ...], str]] = {
     "channel_binding": (("disable", "prefer"), _VERIFY),
@@ -79,8 +73,6 @@ class ParsedUrl:
     connect_timeout: float | None
     names_role: bool = False
     """Whether `target_session_attrs` is set, here or elsewhere."""
-    warnings: tuple[str, ...] = ()
-    """Security options that are not enforced."""
 
     @property
     def dsn(self) -> str:
@@ -92,13 +84,7 @@ def parse_url(url: str, environ: Mapping[str, str]) -> ParsedUrl:
     """Parse the URL. Raises ValueError, with a message that repeats no part of a password."""
     match, pairs = _split(url)
     options = {name: value for name, value in _merge(pairs).items() if name not in _IGNORED}
-    warnings: tuple[str, ...] = ()
-    needs_binding = options.get("channel_binding", "").lower() == "require"
-    if needs_binding:  # both prove that nobody is between the client and the server
-        options["channel_binding"] = "disable"
-        pairs.append(("sslmode", "verify-full"))
-        warnings += (_NO_CHANNEL_BINDING,)
-    warnings += tuple(_pop_unsupported(options, environ))
+    _pop_unsupported(options, environ)
     if options.get("target_session_attrs", "any") not in _SESSION_ATTRS:
         raise ValueError(f"target_session_attrs must be one of {', '.join(_SESSION_ATTRS)}")
     for name in {"host", "port"}.intersection(options):
@@ -109,10 +95,8 @@ def parse_url(url: str, environ: Mapping[str, str]) -> ParsedUrl:
     _normalize_tls(options, pairs, environ)
     mode = options.get("sslmode", environ.get("PGSSLMODE"))
     if "sslrootcert" in options and mode in {"allow", "prefer"}:
-        warnings += (f"sslrootcert has no effect with sslmode={mode}: set sslmode=verify-full",)
+        raise ValueError(f"sslmode={mode} ignores sslrootcert: set sslmode=verify-full instead")
     hosts = _pop_hosts(options, match["hosts"] or "", environ)
-    if needs_binding and (not hosts or any(host.startswith("/") for host, _ in hosts)):
-        raise ValueError("channel_binding=require needs TLS: name a host instead of a socket")
     timeout = _pop_timeout(options)
     # As in libpq, an option overrides the path; asyncpg would prefer the path.
     path = "" if options.keys() & {"dbname", "database"} else match["path"] or ""
@@ -123,7 +107,6 @@ def parse_url(url: str, environ: Mapping[str, str]) -> ParsedUrl:
         hosts=hosts,
         connect_timeout=timeout,
         names_role=names_role(options, environ),
-        warnings=warnings,
     )
 
 
@@ -178,18 +161,20 @@ def _merge(pairs: Sequence[tuple[str, str]]) -> dict[str, str]:
     return options
 
 
-def _pop_unsupported(options: dict[str, str], environ: Mapping[str, str]) -> Iterator[str]:
-    """Refuse them in the URL. Elsewhere they may be meant for another client, so only warn."""
+def _pop_unsupported(options: dict[str, str], environ: Mapping[str, str]) -> None:
+    """Refuse a demand in the URL, the service file or the environment, in libpq's order."""
     service = _service(options.get("service") or environ.get("PGSERVICE"), environ)
     for name, (harmless, alternative) in _UNSUPPORTED.items():
-        problem = f"the store's client, asyncpg, cannot enforce {name}"
         variable = variable_of(name)
-        if name in options:
-            if options.pop(name).lower() not in harmless:
-                raise ValueError(f"{problem}: remove it and {alternative}")
-        elif (value := service.get(name) or environ.get(variable)) and value not in harmless:
-            source = "the service file" if service.get(name) else variable
-            yield f"{problem}, which {source} sets, and connects without it; instead, {alternative}"
+        source = (
+            "the URL" if name in options else "the service file" if name in service else variable
+        )
+        value = options.pop(name, None) or service.get(name) or environ.get(variable)
+        if value and value.lower() not in harmless:
+            raise ValueError(
+                f"the store's client, asyncpg, cannot enforce {name}, which {source} sets: "
+                f"remove it and {alternative}"
+            )
 
 
 def _service(name: str | None, environ: Mapping[str, str]) -> Mapping[str, str]:
