@@ -6,7 +6,12 @@ from functools import cache
 from types import CoroutineType
 
 from postroom._internal.logs import get_logger
-from postroom._internal.sensitive_errors import is_sensitive_error, without_frames
+from postroom._internal.redact import without_credentials
+from postroom._internal.sensitive_errors import (
+    is_sensitive_error,
+    quotes_credentials,
+    without_frames,
+)
 from postroom.events import Event, Observer
 from postroom.message import is_sensitive
 
@@ -107,6 +112,8 @@ def _warn_not_awaited(name: str) -> None:
 def _log_failure(observer: object, events: Sequence[Event], error: BaseException) -> None:
     if is_sensitive_error(error) or any(map(has_sensitive_message, events)):
         error = without_frames(error)
+    elif quotes_credentials(error):
+        error = without_frames(error, lambda each: without_credentials(repr(each)))
     _log.error("observer %r failed on %s", observer, type(events[0]).__name__, exc_info=error)
 
 

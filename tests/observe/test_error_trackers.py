@@ -219,11 +219,11 @@ async def test_an_ordinary_task_keeps_its_frames_and_variables(app, sentry):
 @pytest.mark.parametrize(
     ("is_async", "transaction"), [(False, True), (False, False), (True, False)]
 )
-async def test_the_middleware_of_the_manual_keeps_a_user_to_one_task(
+async def test_a_user_stays_with_one_task_and_the_manuals_observer_reports(
     tmp_path, sentry, is_async, transaction
 ):
     page = blocks("docs/guides/middleware.md")
-    (recipe,) = (block for block in page if "isolation_scope" in block.text)
+    (recipe,) = (block for block in page if "capture_exception" in block.text)
     engine = sa.create_engine(f"sqlite:///{tmp_path}/shop.db")
     names = {
         "Postroom": Postroom,
@@ -259,6 +259,57 @@ async def test_the_middleware_of_the_manual_keeps_a_user_to_one_task(
     users = {event["message"]: event.get("user") for event in sentry.events if "message" in event}
     assert users == {"hello ada": {"id": "ada"}, "hello None": None}
     assert {error["exception"]["values"][-1]["value"] for error in errors()} == {"ada", "None"}
+
+
+@pytest.mark.parametrize("batch", [1, 2])
+async def test_a_user_stays_with_one_task_of_a_batch(app, sentry, batch):
+    consumer, users = app.consumer("mail", broker=None, batch=batch), []
+
+    @app.task(consumer=consumer)
+    def greet(user: str | None):
+        if user is not None:
+            sentry_sdk.set_user({"id": user})
+        sentry_sdk.capture_message("hello")
+        users.append(user)
+
+    with app.begin() as session:
+        greet.defer(session, "ada")
+        greet.defer(session, None)
+    async with app.running_consumer(consumer):
+        await until(lambda: len(users) == 2)
+
+    assert [event.get("user") for event in sentry.events if "message" in event] == [
+        {"id": "ada"},
+        None,
+    ]
+
+
+async def test_a_key_in_a_url_is_in_no_traceback(app, sentry, observers, caplog):
+    def call():
+        request = httpx.Request("GET", f"https://maps.test/route?key={CODE}")
+        httpx.Response(403, request=request).raise_for_status()
+
+    def alert(event):
+        if isinstance(event, events.HandlerFailed):
+            call()
+
+    @app.task(retry=TWICE)
+    def route():
+        try:
+            call()
+        except httpx.HTTPError as error:
+            raise LookupError("no route") from error
+
+    observers.append(alert)
+    with app.begin() as session:
+        route.defer(session)
+    await run_until_dead(app, sentry)
+
+    for output in (sentry.text(), caplog.text):
+        assert CODE not in output
+        assert "https://maps.test/route?key=***" in output
+        assert ", in route" in output
+        assert ", in alert" in output
 
 
 async def test_an_error_that_keeps_its_text_loses_its_frames(app, sentry):

@@ -7,6 +7,7 @@ event has `threads`.
 import logging
 import sys
 from collections.abc import Callable
+from contextlib import AbstractContextManager
 from functools import cache
 from typing import Any
 
@@ -34,6 +35,19 @@ def add_sentry_processor(processor: Callable[[Any, Any], Any]) -> None:
     """Call it before each use, because an application may import Sentry after Postroom."""
     if "sentry_sdk.scope" in sys.modules:
         _add_once(processor)
+
+
+def uses_sentry() -> bool:
+    """Return whether the application has initialized Sentry."""
+    # Another thread may still be importing it.
+    return bool(getattr(sys.modules.get("sentry_sdk"), "is_initialized", bool)())
+
+
+def sentry_scope() -> AbstractContextManager[object]:
+    """Return a block whose user, tags and breadcrumbs stay out of other events."""
+    from sentry_sdk import isolation_scope  # noqa: PLC0415
+
+    return isolation_scope()
 
 
 def omit_variables(event: SentryEvent) -> None:

@@ -7,6 +7,7 @@ keep their frames:
 
 - An error of a handler, task, hook or observer for a sensitive message, or for a batch that has
   one.
+- An error whose text has a credential, such as a key in a URL.
 - A failed put of a sensitive message, also in the handler of an ordinary one.
 - An unexpected error of tracing, of the console, or of a relay or consumer in an ASGI application,
   because its frames may hold any message.
@@ -16,6 +17,8 @@ The text of Postroom's own errors stays readable if it quotes no payload.
 
 import traceback
 from collections.abc import Callable, Iterator
+
+from postroom._internal.redact import without_credentials
 
 HIDDEN_TEXT = "(not shown, because the message is sensitive)"
 _MARK = "__postroom_hidden__"
@@ -45,6 +48,12 @@ def has_hidden_text(error: BaseException) -> bool:
 def is_sensitive_error(error: BaseException) -> bool:
     """Return whether `hide_text` or `hide_frames` has marked the error, or one behind it."""
     return any(_MARK in vars(current) for current in linked_errors(error))
+
+
+def quotes_credentials(error: BaseException) -> bool:
+    """Return whether a text or note of the error, or of one behind it, has a credential."""
+    text = "".join(traceback.format_exception(error, limit=0))
+    return without_credentials(text) != text
 
 
 def linked_errors(error: BaseException) -> Iterator[BaseException]:

@@ -9,6 +9,7 @@ import re
 from collections.abc import Iterator, Sequence
 from typing import Any
 
+from postroom._internal.redact import without_credentials
 from postroom._internal.sensitive_errors import (
     HIDDEN_TEXT,
     has_hidden_text,
@@ -16,6 +17,7 @@ from postroom._internal.sensitive_errors import (
     is_sensitive_error,
     linked_errors,
     named_like,
+    quotes_credentials,
     without_frames,
 )
 from postroom.connections import mssql_errors, mysql_errors
@@ -95,12 +97,14 @@ def error_text(error: BaseException) -> str:
 def redact_error(error: BaseException, *, keep_frames: bool = True) -> BaseException:
     """Return an error that prints like this one, causes included, but without row values.
 
-    Returns the error itself if there is nothing to redact. Without `keep_frames`, and for the
-    errors of a sensitive message, the tracebacks are only text.
+    Returns the error itself if there is nothing to redact. Without `keep_frames`, for the errors
+    of a sensitive message, and if a credential is redacted, the tracebacks are only text.
     """
     if keep_frames and not is_sensitive_error(error):
-        return _redacted(error, set())
-    return without_frames(error, error_text)
+        redacted = _redacted(error, set())
+        if not quotes_credentials(redacted):
+            return redacted
+    return without_frames(error, lambda each: without_credentials(error_text(each)))
 
 
 def _numbered_text(error: BaseException) -> str | None:

@@ -9,6 +9,7 @@ from contextlib import AsyncExitStack, ExitStack, asynccontextmanager, contextma
 from functools import partial
 from typing import Any
 
+from postroom._internal.logs import sentry_scope, uses_sentry
 from postroom.connections.at_once import at_once
 from postroom.consumer.contexts import batch_context
 from postroom.consumer.handler_functions import (
@@ -50,7 +51,7 @@ class MiddlewareStack:
 
     def around(self, handler: Handler, *, awaited: bool | None = None) -> Handler:
         """Return the handler inside the middleware; by default it is one with a transaction."""
-        if not self._functions:
+        if not (self._functions or uses_sentry()):
             return handler
         awaited = self._is_async if awaited is None else awaited
         return partial(self._call_async if awaited else self._call, handler)
@@ -76,6 +77,8 @@ class MiddlewareStack:
                 require_run(await handler(event, context))
 
     def _blocks(self, handler: Handler, context: object) -> Iterator[Any]:
+        if uses_sentry():
+            yield sentry_scope()
         if isinstance(handler, BatchHandler):
             context = [context]
         if isinstance(context, list):

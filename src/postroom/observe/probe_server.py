@@ -8,6 +8,7 @@ from http import HTTPStatus
 from typing import NamedTuple
 
 from postroom._internal.logs import get_logger
+from postroom.connections.redaction import redact_error
 from postroom.errors import SettingsError
 
 _log = get_logger(__name__)
@@ -95,8 +96,8 @@ async def _respond(request: bytes, routes: Routes) -> bytes:
     else:
         try:
             response = await routes[path]()
-        except Exception:  # noqa: BLE001 - the application's own collectors run in /metrics
-            _log.exception("%s failed", path)
+        except Exception as error:  # noqa: BLE001 - /metrics runs the application's collectors
+            _log.error("%s failed", path, exc_info=redact_error(error))
             response = json_response(HTTPStatus.INTERNAL_SERVER_ERROR, {"error": "see the log"})
     status = HTTPStatus(response.status)
     head = (
