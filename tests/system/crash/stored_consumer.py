@@ -56,6 +56,8 @@ async def main(url, name, batch, starts, pool_url=""):
             begin=asyncpg_transactions(new_pool) if pool_url else transactions(url),
             store=postroom.store,
             broker=None,
+            concurrency=8,
+            on_dead="continue",
             batch=int(batch),
             starts=int(starts),
             lease=timedelta(seconds=1.5),

@@ -9,6 +9,7 @@ import signal
 import subprocess
 import time
 import urllib.error
+import urllib.error
 import urllib.request
 from collections.abc import Mapping
 from contextlib import suppress
@@ -317,8 +318,12 @@ def ask(url: str, method: str, path: str, body: object = None) -> object:
     )
     # Deleting a virtual host with hundreds of queues takes long on a busy machine.
     timeout = 10 if method == "GET" else _TIMEOUT
-    with urllib.request.urlopen(request, timeout=timeout) as answer:  # noqa: S310 - always http
-        reply = answer.read()
+    try:
+        with urllib.request.urlopen(request, timeout=timeout) as answer:  # noqa: S310 - always http
+            reply = answer.read()
+    except urllib.error.HTTPError as error:
+        error.close()
+        raise
     return json.loads(reply) if reply else None
 
 
