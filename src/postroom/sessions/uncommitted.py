@@ -27,7 +27,6 @@ from postroom.connections.sqlalchemy_sessions import (
 )
 from postroom.process.handler_work import WorkingThread, current_helper
 from postroom.route import type_title
-from postroom.sessions.expiry import FormerValues
 from postroom.sessions.pending import PendingMessages
 
 if TYPE_CHECKING:
@@ -51,14 +50,11 @@ _IN_THREAD_FIX = "commit in that thread, or use asyncio.to_thread or context.run
 closed_after_run = WeakSet[Session]()
 """Scoped sessions that belong to one run."""
 _current = ContextVar["UsedSessions | None"]("postroom_used_sessions", default=None)
-_runs: set[int] = set()
-"""The `id` of each unfinished `UsedSessions`."""
 _users = WeakKeyDictionary[Session, set[int]]()
 """The `id` of each unfinished `UsedSessions` that has the session."""
 _used_outside = WeakSet[Session]()
 """Sessions that other code uses too, so that their changes may not be a handler's."""
 _writes = WeakKeyDictionary[Connection, "Writes"]()
-_former_values = WeakKeyDictionary[Session, FormerValues]()
 given_engines = WeakSet[Engine]()
 """The engines that applications were created with."""
 _sqlite_readers = WeakKeyDictionary[SessionTransaction, int]()
@@ -84,7 +80,6 @@ class _Use(NamedTuple):
 
     worker: object
     """A result of `current_worker`."""
-    thread_id: int
     lock: threading.Lock | None
     """That of `thread_lock`, if the thread has one."""
     message_type: str | None
@@ -103,7 +98,6 @@ class UsedSessions:
     def __enter__(self) -> Self:
         """Collect the sessions that the block uses."""
         self._token = _current.set(self)
-        _runs.add(id(self))
         return self
 
     def __exit__(self, kind: type[BaseException] | None, *_: object) -> None:
@@ -131,7 +125,6 @@ class UsedSessions:
 
     def _end(self) -> None:
         self.has_ended = True
-        _runs.discard(id(self))
         _current.reset(self._token)
 
     def add(self, session: Session) -> None:
@@ -139,9 +132,7 @@ class UsedSessions:
         if session is self._transactional and session in _used_outside:
             return  # its transaction began before this block, and Postroom ends it
         worker = current_worker(self._handler)
-        self._last_users[session] = _Use(
-            worker, threading.get_ident(), _thread.busy, type_of_cause()
-        )
+        self._last_users[session] = _Use(worker, _thread.busy, type_of_cause())
         _users.setdefault(session, set()).add(id(self))
 
     def _end_transactions(self, *, can_await: bool) -> None:
@@ -155,7 +146,7 @@ class UsedSessions:
     def _end_unshared(self, *, can_await: bool) -> Mapping[Session, Callable[[Session], None]]:
         """Return the sessions to expire, weakly, each with the function that does it."""
         readers = WeakKeyDictionary[Session, Callable[[Session], None]]()
-        for session, (user, thread_id, lock, message_type) in list(self._last_users.items()):
+        for session, (user, lock, message_type) in list(self._last_users.items()):
             users = _users[session]
             users.discard(id(self))
             if users or session in _used_outside:
@@ -172,9 +163,8 @@ class UsedSessions:
             busy = None if user == self._handler else lock
             # Only Postroom's own threads show whether they already run other work.
             is_in_executor = isinstance(user, WorkingThread) and lock is None
-            if not is_in_executor:
-                expire = partial(_expire_for_reuse, thread_id, _uses_given_engine(session))
-                readers[session] = partial(_unless_busy, busy, expire)
+            if not is_in_executor and _uses_given_engine(session):
+                readers[session] = partial(_unless_busy, busy, _expire_for_reuse)
             if changes:
                 with suppress(SQLAlchemyError):
                     session.rollback()
@@ -207,20 +197,10 @@ def _uses_given_engine(session: Session) -> bool:
     return any(_is_given(connection.engine) for connection in connections_of(session))
 
 
-def _expire_for_reuse(thread_id: int, is_given: bool, session: Session) -> None:
+def _expire_for_reuse(session: Session) -> None:
     """Expire its objects as a commit would, or the next run's queries would return old values."""
-    if not session.expire_on_commit or session.in_transaction() or session in closed_after_run:
-        return
-    if is_given:
+    if session.expire_on_commit and not (session.in_transaction() or session in closed_after_run):
         session.expire_all()
-    elif session.identity_map:
-        if session not in _former_values:
-            _former_values[session] = FormerValues(session, _is_only_run)
-        _former_values[session].expire(session, thread_id)
-
-
-def _is_only_run() -> bool:
-    return _runs == {id(_current.get())}
 
 
 def _warn_if_left_in_thread(session: Session, user: object, message_type: str | None) -> None:
