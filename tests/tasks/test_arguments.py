@@ -4,15 +4,21 @@ import json
 import sys
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, replace
-from datetime import date, datetime
+from datetime import UTC, date, datetime, time, timedelta
 from decimal import Decimal
+from enum import StrEnum
 from functools import wraps
+from http import HTTPStatus
 from ipaddress import IPv4Address
 from pathlib import Path
 from typing import Annotated, Any, Literal
 from uuid import UUID, uuid4
+from zoneinfo import ZoneInfo
 
+import msgspec
 import pytest
+import sqlmodel
+from dateutil import tz
 from django.utils.datastructures import MultiValueDict
 from django.utils.functional import lazystr
 from pydantic import (
@@ -26,7 +32,7 @@ from pydantic import (
     create_model,
 )
 from pydantic_core import core_schema
-from sqlalchemy.orm import Session
+from sqlalchemy.orm import Session, make_transient_to_detached, registry
 from werkzeug.datastructures import MultiDict
 
 from postroom import Context, Message, Postroom
@@ -36,6 +42,25 @@ from postroom.testing.harness import Harness
 
 ID = UUID(int=7)
 NAIVE = datetime(2030, 1, 2, 3, 4)  # noqa: DTZ001
+LISBON = datetime(2030, 3, 25, 9, tzinfo=ZoneInfo("Europe/Lisbon"))
+
+
+class Size(StrEnum):
+    SMALL = "small"
+
+
+@dataclass(frozen=True, slots=True)
+class Slot:
+    start: datetime
+    daily: time
+
+
+class Visit(BaseModel, frozen=True):
+    at: set[datetime]
+
+
+class Stop(msgspec.Struct, frozen=True):
+    at: datetime
 
 
 class Cat(BaseModel):
@@ -134,6 +159,12 @@ def declare(app, annotation, received, **options):
         (Any, {"at": NAIVE, 3: (Decimal("1.10"), b"\xff"), "days": {date(2030, 1, 1)}, "n": [1]}),
         (dict[str, Any], {"ids": [ID, 1]}),
         (list, [("a", 1)]),
+        (Any, Size.SMALL),
+        (dict, {"sizes": [Size.SMALL, "small"], Size.SMALL: {HTTPStatus.OK}}),
+        (Any, {"utc": LISBON.astimezone(UTC), "local": (LISBON,), LISBON: 1}),
+        (list[Slot], [Slot(LISBON, LISBON.timetz())]),
+        (Visit | Cat, Visit(at={LISBON})),
+        (Stop, Stop(LISBON)),
     ],
 )
 def test_a_value_arrives_with_its_type(app, annotation, value):
@@ -494,13 +525,49 @@ def test_a_value_arrives_as_its_annotation_describes_it(app, annotation, value, 
     assert received == [expected]
 
 
-def test_a_row_with_relationships_gets_a_warning(app, caplog):
-    class Team(BaseModel):
-        __sqlmodel_relationships__ = ("heroes",)
+class Table(sqlmodel.SQLModel, registry=registry()):
+    pass
 
-    declare(app, list[Team], [])
 
-    assert "without its relationships" in caplog.text
+class Line(Table, table=True):
+    id: int | None = sqlmodel.Field(default=None, primary_key=True)
+    cart_id: int | None = sqlmodel.Field(default=None, foreign_key="cart.id")
+
+
+class Cart(Table, table=True):
+    id: int | None = sqlmodel.Field(default=None, primary_key=True)
+    lines: list[Line] = sqlmodel.Relationship()
+
+
+def test_a_row_that_would_lose_its_relationships_is_refused(app):
+    received = []
+    task = declare(app, list[Cart], received)
+    stored = Cart(id=2)
+    make_transient_to_detached(stored)
+
+    run(app, task, [Cart(id=1)])
+    for cart in (Cart(id=1, lines=[Line(id=1)]), stored):
+        with pytest.raises(InvalidMessage, match="Cart would arrive without lines; pass its id"):
+            run(app, task, [cart])
+
+    assert [cart.id for (cart,) in received] == [1]
+
+
+def test_a_week_later_is_the_same_time_of_day(app):
+    received = []
+
+    run(app, declare(app, datetime, received), LISBON)
+
+    assert (received[0] + timedelta(weeks=1)).isoformat() == "2030-04-01T09:00:00+01:00"
+
+
+def test_what_a_worker_could_not_restore_is_refused(app):
+    task = declare(app, Any, [])
+
+    with pytest.raises(InvalidMessage, match="time zone has no name"):
+        run(app, task, LISBON.replace(tzinfo=tz.gettz("Europe/Lisbon")))
+    with pytest.raises(InvalidMessage, match="annotate the parameter"):
+        run(app, task, StrEnum("Local", "a").a)
 
 
 def test_a_refusal_names_the_field_that_would_change(app):

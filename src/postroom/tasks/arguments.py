@@ -23,6 +23,7 @@ from postroom._internal.logs import warn_once
 from postroom.codecs import decode
 from postroom.codecs.errors import JSON_ERRORS
 from postroom.codecs.serializers import models_in, reader, to_json, unsupported_class
+from postroom.codecs.task_details import details_of, with_details
 from postroom.codecs.task_values import Converter, constraint_check, restore_untyped, store_untyped
 from postroom.consumer.task_rules import UNSET, TaskRules
 from postroom.errors import InvalidMessage, SettingsError, Undecodable, UnknownType
@@ -38,6 +39,8 @@ from postroom.tasks.annotations import (
 
 _SHAPES = "$types"
 """The payload's key for the shapes of `codecs/task_values.py`; no parameter can have this name."""
+_DETAILS = "task-details"
+"""The key among the shapes for the results of `details_of`, by parameter."""
 _MAX_UNSET_HEADER = 1000
 """Bytes; a longer value goes compressed among the shapes, instead of in a header."""
 _VARIADIC = (Parameter.VAR_POSITIONAL, Parameter.VAR_KEYWORD)
@@ -133,12 +136,8 @@ class Arguments:
         for name, parameter in self.signature.parameters.items():
             annotation = self._annotation_of(parameter)
             converter = self._converter_for(parameter, annotation)
-            models = members_of(annotation) if converter else models_in(annotation)
-            if models:
+            if converter or models_in(annotation):
                 with_models.add(name)
-            if any(getattr(model, "__sqlmodel_relationships__", None) for model in models):
-                about = f"task {rules.name}, parameter {name}"
-                warn_once(about, "a table's row arrives without its relationships", "pass its id")
             if converter is not None:
                 converters[name], annotation = converter, Any
             elif _is_untyped(annotation):
@@ -224,6 +223,8 @@ class Arguments:
         stored: tuple[object, object]
         for name, value in values.items():
             try:
+                if details := details_of(value, is_untyped=name in layout.untyped):
+                    event.setdefault(_SHAPES, {}).setdefault(_DETAILS, {})[name] = details
                 if name in layout.constraints:
                     stored = layout.constraints[name](value), None
                 elif name in layout.converters:
@@ -272,7 +273,9 @@ class Arguments:
                     values[name] = layout.converters[name].restore(json, shapes.get(name))
                 elif name in layout.untyped:
                     values[name] = restore_untyped(json, shapes.get(name))
-            except JSON_ERRORS as error:
+                if details := shapes.get(_DETAILS, {}).get(name):
+                    values[name] = with_details(values[name], details)
+            except (*JSON_ERRORS, KeyError, AttributeError) as error:
                 detail = type(error).__name__ if is_sensitive(stored) else error
                 raise Undecodable(f"{stored.type}, parameter {name}: {detail}") from None
         if UNSET in stored.headers:

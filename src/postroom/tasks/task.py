@@ -184,9 +184,10 @@ class Task[**P, R](BaseTask[P, R]):
 
     An annotated parameter also takes a datetime without a time zone, and None if that is its
     default. `Any`, `dict` and `list` take the same values as an unannotated parameter, at any
-    depth; an enum member then arrives as its value. A parameter `context` that is annotated as
-    data, such as `context: dict`, is an ordinary argument. A pydantic model keeps its unset fields,
-    so `model_dump(exclude_unset=True)` gives the same result in the task as in the caller.
+    depth; a member of a `StrEnum` or `IntEnum` arrives as its value only if the worker has not
+    imported its class. A parameter `context` that is annotated as data, such as `context: dict`, is
+    an ordinary argument. A pydantic model keeps its unset fields, so
+    `model_dump(exclude_unset=True)` gives the same result in the task as in the caller.
 
     A type that cannot be stored raises SettingsError where the task is declared. In an optional
     parameter or field it only causes a warning, and calls must omit the argument or pass None. An
