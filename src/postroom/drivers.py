@@ -349,6 +349,8 @@ def store_of(settings: Settings) -> Store:
 
 implicit_brokers = WeakSet[Broker]()
 """The embedded brokers that were created because no setting names a broker."""
+broker_guards: list[Callable[[Broker, str, str], None]] = []
+"""Each gets every configured broker with its name and URL, and may make it refuse to open."""
 
 
 def broker_of(settings: Settings, name: str = DEFAULT_BROKER) -> Broker:
@@ -357,6 +359,8 @@ def broker_of(settings: Settings, name: str = DEFAULT_BROKER) -> Broker:
         broker = open_broker(settings.by_broker[name])
     if name == DEFAULT_BROKER and settings.broker_is_implicit:
         implicit_brokers.add(broker)
+    for guard in broker_guards:
+        guard(broker, name, settings.by_broker[name])
     return broker
 
 

@@ -36,7 +36,7 @@ def send(number: int):
 def place(number: int):
     send.defer(number)
 
-@periodic("0 3 1 1 *")
+@periodic("0 3 1 1 *", timezone="UTC")
 def close_year(): ...
 
 @task
@@ -81,6 +81,7 @@ from asgiref.sync import sync_to_async
 from django.db import connections, transaction
 from django.test import TestCase
 from postroom._derived_ids import is_derived
+from postroom.errors import SettingsError
 from postroom.integrations.django import consumer, declared_tasks, get_postroom, task
 from postroom.integrations.django.testing import drain, eager, outbox_events
 from postroom.tasks.task import registration_of
@@ -124,6 +125,19 @@ class Tasks(TestCase):
             with self.assertLogs("postroom") as logs:
                 consumer._configure_tasks(Mock(using="jobs"))
         assert "AppConfig.ready()" in logs.output[0]
+
+    def test_a_time_of_day_needs_a_zone_unless_the_project_has_utc(self):
+        for when in ("0 3 * * *", "@daily", "* * * * mon"):
+            with self.assertRaisesRegex(SettingsError, 'timezone="Europe/Berlin"'):
+                declared_tasks.periodic(when)
+            with self.settings(TIME_ZONE="Etc/UTC"):
+                declared_tasks.periodic(when)
+        for when in ("*/5 * * * *", "1d"):
+            declared_tasks.periodic(when)
+
+    def test_the_consumer_of_tasks_has_one_declaration(self):
+        with self.assertRaisesRegex(SettingsError, "declared twice"):
+            consumer.DjangoConsumer("tasks", broker=None, concurrency=2)
 
     def test_a_debounced_call_can_defer_itself(self):
         assert [len(debounced.defer()) for _ in range(2)] == [1, 0]

@@ -6,6 +6,7 @@ Commands take the alias `default` as the `store`.
 
 from collections.abc import Mapping
 from dataclasses import replace
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -14,8 +15,15 @@ from django.db import DEFAULT_DB_ALIAS, connections
 
 from postroom._internal.settings_reader import suggestion
 from postroom.consumer.options import ConsumerArguments
+from postroom.drivers import broker_guards
 from postroom.errors import SettingsError
-from postroom.integrations.django.isolation import environment, in_test_run, isolated
+from postroom.integrations.django.isolation import (
+    environment,
+    folder_of_test_run,
+    guard_broker,
+    in_test_run,
+    isolated,
+)
 from postroom.integrations.django.store_url import store_url, with_backend_login
 from postroom.settings import PREFIX, Settings, resolve_sqlite_url
 
@@ -94,6 +102,9 @@ def load_settings() -> Settings:
     )
 
 
+broker_guards.append(partial(guard_broker, load_settings))
+
+
 def settings_of(alias: str) -> Settings:
     """Return the settings of one database's outbox; raises SettingsError if it has none."""
     if alias not in (known := databases()):
@@ -136,6 +147,9 @@ def _document() -> Mapping[str, Any]:
 
 def _with_resolved_brokers(settings: Settings) -> Settings:
     """Resolve relative SQLite paths against BASE_DIR, so that all processes use the same file."""
+    if settings.broker_is_implicit and in_test_run():
+        url = resolve_sqlite_url(settings.broker, Path(folder_of_test_run()))
+        settings = replace(settings, broker=type(settings.broker)(url))
     base = getattr(django_settings, "BASE_DIR", None)
     if base is None:
         return settings

@@ -10,6 +10,7 @@ from postroom._internal.logs import warn_once
 from postroom.connections import django_transactions
 from postroom.consumer import Consumer
 from postroom.consumer.options import Begin, ConsumerOptions
+from postroom.errors import SettingsError
 from postroom.integrations.django.outbox import get_postroom, project_middleware
 from postroom.integrations.django.task_modules import is_consumer_in_task_module
 from postroom.store import Writer
@@ -73,12 +74,7 @@ def _configure_tasks(consumer: DjangoConsumer) -> None:
     if current is not None and current.handlers is consumer.handlers:
         return
     if current is not None and _DefaultConsumer.is_configured:
-        warn_once(
-            f"consumer {DEFAULT_CONSUMER}",
-            "it is declared twice, and tasks that name no consumer use the first",
-            "declare it in one module",
-        )
-        return
+        raise SettingsError(f"consumer {DEFAULT_CONSUMER} is declared twice; keep one declaration")
     if consumer.using != DEFAULT_DB_ALIAS and apps.ready and not is_consumer_in_task_module():
         warn_once(
             f"consumer {DEFAULT_CONSUMER}",

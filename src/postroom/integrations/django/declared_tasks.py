@@ -3,7 +3,7 @@
 from collections.abc import Callable, Coroutine
 from contextlib import suppress
 from dataclasses import replace
-from datetime import datetime
+from datetime import datetime, timedelta
 from pkgutil import resolve_name
 from typing import Any, Protocol, Unpack, cast, overload
 
@@ -29,7 +29,7 @@ from postroom.integrations.django.task_modules import (
 )
 from postroom.message import Message, message_type
 from postroom.route import task_name
-from postroom.schedule import Missed
+from postroom.schedule import Missed, Schedule
 from postroom.tasks.annotations import CONTEXTS
 from postroom.tasks.declaring import DEFAULT_CONSUMER, Declarer, WithContext, require_same_database
 from postroom.tasks.options import TaskOptions
@@ -116,13 +116,27 @@ def periodic(
     when: Duration,
     /,
     *,
-    timezone: str = "UTC",
+    timezone: str | None = None,
     missed: Missed = "latest",
     **options: Unpack[TaskOptions],
 ) -> _Decorator:
     """Make a function in an app's `tasks.py` a periodic task; see `Postroom.periodic`."""
+    if timezone is None:
+        _refuse_other_zone(Schedule.parse(when, timezone := "UTC"))
     decorator: _Decorator = _declarer.periodic(when, timezone, missed, options)
     return decorator
+
+
+def _refuse_other_zone(schedule: Schedule) -> None:
+    """Either default would move the ticks of some project: UTC, or its TIME_ZONE."""
+    if schedule.interval is not None or schedule.expression.split()[-4:] == ["*"] * 4:
+        return
+    is_set = settings.is_overridden("TIME_ZONE") and settings.TIME_ZONE
+    if is_set and get_default_timezone().utcoffset(None) != timedelta(0):
+        raise SettingsError(
+            f"the schedule {schedule.expression!r} needs a time zone, as TIME_ZONE is not UTC: "
+            f'pass timezone="{settings.TIME_ZONE}" to periodic, or timezone="UTC"'
+        )
 
 
 def declared_consumers() -> list[Consumer]:

@@ -1,13 +1,17 @@
 """Keep Postroom's own connections inside the isolation of a Django test run.
 
 In a test, commands and consumers reach only the aliases in the test's `databases`.
-`POSTROOM_STORE`, `outboxes` and `discovery` apply only if the test itself sets them.
+`POSTROOM_STORE`, `outboxes`, `discovery` and brokers apply only if the test itself sets them.
 """
 
+import atexit
 import os
+import shutil
 import sys
-from collections.abc import Collection, Iterator, Mapping
+import tempfile
+from collections.abc import Callable, Collection, Iterator, Mapping
 from dataclasses import replace
+from functools import cache
 
 from django.conf import UserSettingsHolder
 from django.conf import settings as django_settings
@@ -15,7 +19,10 @@ from django.core.exceptions import SynchronousOnlyOperation
 from django.db import DEFAULT_DB_ALIAS, Error, connections
 
 from postroom._internal.logs import get_logger
+from postroom.broker import Broker
+from postroom.drivers import implicit_brokers
 from postroom.errors import SettingsError
+from postroom.route import DEFAULT_BROKER
 from postroom.settings import DEFAULT_OUTBOX, PREFIX, Discovery, Settings
 from postroom.store import Store
 
@@ -43,9 +50,6 @@ def isolated(settings: Settings, aliases: Collection[str]) -> Settings:
     """Return the settings with only the outboxes that the current test, if any, may open."""
     if not in_test_run():
         return settings
-    variable = f"{PREFIX}BROKER"
-    if settings.origins.get("broker") == variable and not _set_by_test("BROKER"):
-        _log.warning('this test uses the broker in %s; override POSTROOM["broker"]', variable)
     outboxes = {
         name: url
         for name, url in settings.outboxes.items()
@@ -81,6 +85,34 @@ def guard_opening(store: Store, alias: str) -> None:
         await open_store()
 
     setattr(store, "open", open_if_allowed)  # noqa: B010
+
+
+def guard_broker(project: Callable[[], Settings], broker: Broker, name: str, url: str) -> None:
+    """Make a broker of the project's settings refuse to open in a test that has not named it."""
+    key = "broker" if name == DEFAULT_BROKER else f"brokers__{name}"
+    if not in_test_run() or url.startswith("memory:") or _set_by_test(key.upper()):
+        return
+    open_broker = broker.open
+
+    async def open_if_allowed() -> None:
+        if project().by_broker.get(name) == url and broker not in implicit_brokers:
+            named = '"memory:"' if name == DEFAULT_BROKER else f'{{"{name}": "memory:"}}'
+            raise SettingsError(
+                "this test would exchange messages between its test database and the project's "
+                "own broker: name a broker for it, as with override_settings(POSTROOM="
+                f'{{**settings.POSTROOM, "{key.partition("__")[0]}": {named}}})'
+            )
+        await open_broker()
+
+    setattr(broker, "open", open_if_allowed)  # noqa: B010
+
+
+@cache
+def folder_of_test_run() -> str:
+    """Return where the default broker's file is, in place of the project's folder."""
+    folder = tempfile.mkdtemp(prefix="postroom-")
+    atexit.register(shutil.rmtree, folder, ignore_errors=True)
+    return folder
 
 
 def _forbidden(alias: str) -> SettingsError:

@@ -5,6 +5,7 @@ import json
 import os
 import socket
 import traceback
+from collections.abc import Mapping
 from contextlib import nullcontext, suppress
 from dataclasses import replace
 from datetime import datetime
@@ -134,6 +135,11 @@ class PostroomBackend(BaseTaskBackend):
     def _consumer(self, queue: str) -> DjangoConsumer:
         name = self._consumer_name(queue)
         options = {key: value for key, value in self.options.items() if key not in _OWN_OPTIONS}
+        if not self._atomic and "retry" not in options:
+            # Django promises no retries, and each would repeat the task's writes.
+            once = {Exception: "dead", UnknownType: "retry"}
+            given = options.get("errors", {})
+            options["errors"] = {**once, **given} if isinstance(given, Mapping) else given
         consumer = DjangoConsumer(name, using=self._database, broker=None, **options)
 
         message_type = local_type(name, "task")

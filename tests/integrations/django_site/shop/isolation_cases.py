@@ -1,6 +1,8 @@
 """Tests that declare only `default`, in a project whose other databases hold real messages."""
 
 import asyncio
+from contextlib import redirect_stderr
+from io import StringIO
 
 import pytest
 from django.conf import settings
@@ -31,8 +33,22 @@ class DefaultDatabaseTests(TransactionTestCase):
 
         assert [entry.state for entry in outbox_entries("default")] == ["sent"]
 
+    def test_the_real_broker_is_refused(self):
+        with transaction.atomic():
+            put(Placed("test"))
+
+        for words in (["relay"], ["run", "shop.billing:billing"]):
+            with pytest.raises(CommandError), redirect_stderr(StringIO()) as printed:
+                call_command("postroom", *words, "--until-empty")
+            assert "name a broker for it" in printed.getvalue()
+        with pytest.raises(SettingsError, match="name a broker for it"):
+            asyncio.run(get_postroom().broker.open())
+
+        assert [entry.state for entry in outbox_entries("default")] == ["ready"]
+
     def test_real_databases_do_not_open(self):
-        asyncio.run(open_and_close(get_postroom()))
+        with self.settings(POSTROOM={**settings.POSTROOM, "broker": "memory:"}):
+            asyncio.run(open_and_close(get_postroom()))
         with pytest.raises(SettingsError, match="may not use the database 'other'"):
             asyncio.run(open_and_close(get_postroom("other")))
         with pytest.raises(SettingsError, match="before the test database"):

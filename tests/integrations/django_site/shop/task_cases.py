@@ -23,6 +23,7 @@ from postroom.connections.await_check import AwaitCheck
 from postroom.connections.django_scope import call_sessions
 from postroom.connections.tracked_threads import threads_working_for, track_running_loop
 from postroom.errors import InvalidMessage, NoTransaction, UnknownType
+from postroom.integrations.django import get_postroom
 from postroom.integrations.django.celery import OutboxTask
 from postroom.integrations.django.tables import outbox_entries
 from postroom.integrations.django.tasks import signals
@@ -136,6 +137,30 @@ class Enqueuing(TestCase):
             assert jobs.calls == []
 
         assert (jobs.calls, outbox_messages()) == (["a"], [])
+
+
+class WithDefaults(TransactionTestCase):
+    databases = "__all__"
+
+    def test_a_task_that_raises_runs_once(self):
+        jobs.calls.clear()
+        jobs.bill.enqueue("a", fail=True)
+
+        run()
+
+        assert invoices() == ["a1"]
+        assert [entry.state for entry in outbox_entries("default")] == ["dead"]
+
+    def test_the_default_broker_is_not_the_file_of_the_project(self):
+        assert str(settings.BASE_DIR) not in get_postroom().settings.broker
+
+    def test_an_unknown_task_still_waits(self):
+        jobs.bill.enqueue("a")
+
+        with patch.object(jobs, "bill", None):
+            run()
+
+        assert [entry.state for entry in outbox_entries("default")] == ["waiting"]
 
 
 @with_options()
