@@ -345,15 +345,15 @@ async def test_a_failure_hook_has_the_headers_of_its_call(app):
     assert [chain_headers_of(hook.message.headers) for hook in shop.refunds] == [{"tenant": "acme"}]
 
 
-def test_a_debounced_call_keeps_the_headers_of_its_first_put(app):
+def test_a_debounced_call_belongs_to_one_tenant(app):
     shop = Shop(app)
 
     with Harness(app) as harness:
-        for tenant in ("acme", "globex"):
+        for tenant in ("acme", "globex", "acme"):
             with chain_headers({"tenant": tenant}), app.begin() as session:
                 shop.ship.using(unique="a", unique_for="until_start").defer(session, "ann")
 
-        assert [each.headers["tenant"] for each in harness.messages] == ["acme"]
+        assert [each.headers["tenant"] for each in harness.messages] == ["acme", "globex"]
 
 
 def test_a_webhook_has_them_but_does_not_send_them(app):

@@ -96,8 +96,7 @@ def chain_headers(headers: Mapping[str, str | None]) -> Iterator[None]:
       none, except through `context.each[i].put`.
     - A put whose headers were copied from another message continues that message's chain, in place
       of the handled one's.
-    - A retry, a replay and a failure hook keep the message's headers. A unique or debounced put
-      that is a duplicate does not change the headers of the put that was written.
+    - A retry, a replay and a failure hook keep the message's headers.
     - A periodic tick and a received webhook have none. The message of a webhook that you send has
       them, but its HTTP request does not.
     - An asyncio task and `asyncio.to_thread` keep the headers that applied at their start, also
@@ -339,6 +338,11 @@ def trace_of(headers: Mapping[str, str]) -> TraceHeaders | None:
     if parent is None or not _TRACEPARENT.fullmatch(parent):
         return None
     return parent, header_of(headers, TRACESTATE) or ""
+
+
+def cause_of_puts() -> Message | None:
+    """Return the message being handled, if any."""
+    return _cause.get()
 
 
 def type_of_cause() -> str | None:

@@ -7,6 +7,7 @@ from contextlib import AbstractContextManager, nullcontext, suppress
 from dataclasses import replace
 from datetime import datetime, timedelta
 from functools import lru_cache, partial
+from itertools import pairwise
 from typing import TYPE_CHECKING, Any, NamedTuple, Protocol, Self, Unpack, cast
 
 from postroom._derived_ids import (
@@ -18,10 +19,10 @@ from postroom._derived_ids import (
     warn_if_random,
 )
 from postroom._internal.arguments import check_arguments
-from postroom._internal.logs import get_logger, warn_once
+from postroom._internal.logs import get_logger
 from postroom.abilities.external import Replicating, check_message, unsupported
 from postroom.broker import check_broker_fields
-from postroom.chain import chained, headers_size, type_of_cause
+from postroom.chain import CAUSATION, chained, headers_size
 from postroom.codecs.encoding import (
     UNIQUE_NEEDS_PUT,
     PutOptions,
@@ -30,7 +31,7 @@ from postroom.codecs.encoding import (
     is_sensitive_event,
     may_block,
 )
-from postroom.codecs.unique import Unique, pop_unique
+from postroom.codecs.unique import Unique, continues_claim, pop_unique
 from postroom.codecs.validation import check, check_moment
 from postroom.connections import (
     AsyncConnection,
@@ -87,6 +88,17 @@ class QueuedMessages(tuple[Message, ...]):
         """Return the messages; a TypeError would come after they were queued."""
         yield from ()
         return self
+
+
+class UnclaimedMessages(QueuedMessages):
+    """The result of a unique put whose claim is not taken yet."""
+
+    def __bool__(self) -> bool:
+        """Raise TypeError, because a duplicate would be true too."""
+        raise TypeError(
+            "this put does not know yet whether it is a duplicate: await it with an AsyncSession, "
+            "and in a handler with transaction=False, put on a session of your own"
+        )
 
 
 def put_count(outbox: str | None) -> int:
@@ -157,7 +169,11 @@ class _BaseOutbox:
                 if derives_ids:
                     await encoder.drop_repeats(joined, rows)
                 if rows and unique is not None:
-                    if not await _insert_unique(joined, encoder, rows, unique):
+                    if not await (
+                        _insert_debounced(joined, encoder, rows[0], unique)
+                        if unique.until_start
+                        else _claim(joined, encoder, messages[0], unique, encoder.insert(rows))
+                    ):
                         return ()
                 elif rows:
                     await joined.run(encoder.insert(rows))
@@ -166,7 +182,7 @@ class _BaseOutbox:
                 await encoder.warn_if_elsewhere(joined)
             if encoder.tenant is not None:
                 encoder.tenant.check(connection)
-            encoder.note_write(connection, encoder.store, messages)
+            encoder.note_write(connection, messages)
         except BaseException as error:
             _hide_frames_if_sensitive(error, events, options)
             raise
@@ -356,72 +372,47 @@ def prepare_put(outbox: SyncOutbox, events: Sequence[object], options: PutOption
     return PreparedPut(encoder.prepare(tuple(events), options, unique), unique)
 
 
-def store_for(outbox: SyncOutbox) -> Writer:
-    """Return the store that the outbox writes to."""
-    return outbox._encoder.store  # noqa: SLF001
-
-
 def claim_for(
     outbox: SyncOutbox, connection: SyncConnection, message: Message, unique: Unique
 ) -> bool:
     """Take a prepared message's claim; the caller must then write the message, or not commit."""
-    from postroom.connections import claims  # noqa: PLC0415 - only for unique puts
-
     encoder = outbox._encoder  # noqa: SLF001
     require_transaction(connection, encoder.driver)
     if not encoder.rows((message,)):  # a harness outside a test
         return True
-    window = unique.window_of(message)
-    statement = encoder.require_claims().claim(encoder.digest(message, unique), window)
-    is_first = at_once(claims.claim(join(connection), statement, encoder.driver))
-    if not is_first:
-        _warn_if_own_type(message)
-    return is_first
+    return at_once(_claim(join(connection), encoder, message, unique))
 
 
-def _warn_if_own_type(duplicate: Message) -> None:
-    """A task that polls by deferring itself would stop at its own claim."""
-    if duplicate.type == type_of_cause():
-        warn_once(
-            type_title(duplicate.type),
-            "its handler's put of the same type was dropped, because its `unique` value is taken",
-            'to let it repeat itself, use unique_for="until_start"',
-        )
-
-
-async def _insert_unique(
-    joined: JoinedTransaction, encoder: _Encoder, rows: list[Addressed], unique: Unique
+async def _claim(
+    joined: JoinedTransaction,
+    encoder: _Encoder,
+    message: Message,
+    unique: Unique,
+    insert: Statement | None = None,
 ) -> bool:
-    """Write a message's claim and rows, both or neither; return False for a duplicate."""
+    """Write a message's claims and run `insert`, both or neither; return False for a duplicate."""
     from postroom.connections import claims  # noqa: PLC0415 - only for unique puts
 
-    if unique.until_start:
-        return await _insert_debounced(joined, encoder, rows[0], unique)
-    message = rows[0].message
-    store = encoder.require_claims()
-    insert = encoder.insert(rows)
-    window = unique.window_of(message)
+    store, window = encoder.require_claims(), unique.window_of(message)
     claimed: list[bytes] = []
 
-    async def claim(subject: Message) -> bool:
-        digest = encoder.digest(subject, unique)
+    async def claim(scope: str) -> bool:
+        digest = encoder.digest(message, unique, scope)
         if await claims.claim(joined, store.claim(digest, window), encoder.driver):
             claimed.append(digest)
         return digest in claimed
 
-    qualified_type = unique.qualified_type(message)
     try:
-        if qualified_type is None:
-            is_first = await claim(message)
+        if continues_claim(message):
+            scope, _ = unique.scopes(message)[-1]
+            if is_first := await claim(f"{scope} after {message.headers.get(CAUSATION)}"):
+                await joined.run(store.unclaim(encoder.digest(message, unique, scope)))
+                await claim(scope)
         else:
-            is_first = await claim(replace(message, type=qualified_type))
-            # Stored claims and those of handlers' contexts may have only the short type. The first
-            # module claims that too, with a marker that lets the other modules skip it.
-            marker = replace(message, type=f"{message.type}:per-module")
-            if is_first and (await claim(marker) or not unique.may_have_namesake):
-                is_first = await claim(message)
+            is_first = await _claim_scopes(claim, message, unique)
         if is_first:
-            await joined.run(insert)
+            if insert is not None:
+                await joined.run(insert)
             return True
     except Exception as error:
         for digest in claimed:
@@ -429,8 +420,25 @@ async def _insert_unique(
         raise
     for digest in claimed:
         await joined.run(store.unclaim(digest))
-    _warn_if_own_type(message)
     return False
+
+
+async def _claim_scopes(
+    claim: Callable[[str], Awaitable[bool]], message: Message, unique: Unique
+) -> bool:
+    is_first = await claim(message.type)
+    for (wider, _), (scope, is_separate) in pairwise(unique.scopes(message)):
+        # A claim without this marker, as of an earlier release, counts for every narrower scope.
+        is_divided = not await claim(f"{wider}:per-module")
+        is_new = await claim(scope)
+        if is_new and not is_first and is_divided and is_separate is None:
+            raise PutRefused(
+                f"{type_title(message.type)} was put with this `unique` value under other chain "
+                'headers, so it may be no duplicate: pass unique_per=["tenant"] with the headers '
+                "that tell such puts apart, or unique_per=[] if none does"
+            )
+        is_first = is_new and (is_first or (is_divided and bool(is_separate)))
+    return is_first
 
 
 async def _insert_debounced(
@@ -440,7 +448,7 @@ async def _insert_debounced(
     from postroom.connections import claims  # noqa: PLC0415 - only for unique puts
 
     store = cast("Debounces", encoder.store)
-    digest = encoder.digest(row.message, unique)
+    digest = encoder.digest(row.message, unique, unique.debounce_scope(row.message))
     insert = encoder.insert([row])
     join_call = store.join_call(digest, row.route, row.message, _DEBOUNCE_GRACE)
     assign_call = store.assign_call(digest, row.message, _DEBOUNCE_GRACE)
@@ -567,7 +575,7 @@ class _Encoder:
         self._external = frozenset(route.name for route in routes.external)
         self._unsupported = {name: unsupported(store, name) for name in self._external}
         self._replicating = store if self._external and isinstance(store, Replicating) else None
-        self.note_write: Callable[[object, object, Sequence[Message]], None] = lambda *_: None
+        self.note_write: Callable[[object, Sequence[Message]], None] = lambda *_: None
         if "sqlalchemy.orm" in sys.modules:
             # Now, because its listeners must see the commit before the first put.
             with suppress(ImportError):  # an old SQLAlchemy, which only other code uses
@@ -622,9 +630,10 @@ class _Encoder:
         """
         tracing = tracer()
         messages = tuple([self._message(event, options, not tracing.enabled) for event in events])
-        if unique is not None and unique.until_start and messages:
-            self._require_debounce(messages[0].type)
-            messages = (unique.debounced(messages[0]),)
+        if unique is not None and messages:
+            if unique.until_start:
+                self._require_debounce(messages[0].type)
+            messages = (unique.marked(messages[0]),)
         self._limits.check(messages)
         if self._external:
             self._check_external(messages)
@@ -660,11 +669,11 @@ class _Encoder:
             )
         return self._claims
 
-    def digest(self, message: Message, unique: Unique) -> bytes:
+    def digest(self, message: Message, unique: Unique, scope: str) -> bytes:
         """Return the key of the message's claim."""
         capture = captures.get(id(self.store))
         salt = b"" if capture is None else capture.salt(message, until_start=unique.until_start)
-        return unique.digest_of(message, salt)
+        return unique.digest(scope, salt)
 
     def id_groups(self, message_ids: tuple[str, ...]) -> list[tuple[str, ...]]:
         """Return the distinct ids, grouped into the statements that cancel or move them.

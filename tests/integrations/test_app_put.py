@@ -2,6 +2,7 @@
 
 import gc
 import random
+from contextlib import nullcontext, suppress
 from datetime import UTC, datetime, timedelta
 
 import pytest
@@ -76,8 +77,10 @@ def test_mixed_puts_and_savepoints_keep_their_order(app, engine, place, bound):
                 has_put = has_put or action == "a"
                 keys[-1].append(placed.order_id)
         end = choices.choice([session.commit, blocks[0].commit, session.rollback, session.close])
-        end()
-        committed += [key for level in keys for key in level if end.__name__ == "commit"]
+        is_commit = getattr(end, "__name__", "") == "commit"
+        with nullcontext() if is_commit else suppress(NoTransaction):  # a close after a late put
+            end()
+        committed += [key for level in keys for key in level if is_commit]
     session.close()
 
     assert place.keys() == committed
@@ -110,13 +113,15 @@ def test_a_first_put_from_a_listener_is_written(app, engine, place, moment, save
 
 @on_sqlite
 def test_a_put_after_the_commit_is_refused_or_logged(app, engine, place, caplog):
-    with Session(engine) as session:
-        session.commit()
-        app.put(session, OrderPlaced("1"))
+    session = Session(engine)
+    session.commit()
+    app.put(session, OrderPlaced("1"))
+    with pytest.raises(NoTransaction, match="came after the commit"):
+        session.close()
     app.put(session, OrderPlaced("2"))
     del session
     gc.collect()
-    assert caplog.text.count(UNCOMMITTED) == 2
+    assert caplog.text.count("came after the commit") == 1
 
     with Session(engine) as late:
         event.listen(late, "after_commit", lambda _: app.put(late, OrderPlaced("3")))

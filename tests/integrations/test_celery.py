@@ -122,6 +122,7 @@ def test_invalid_tasks_fail_at_the_call(tasks, celery, ship):
         (ship.s(), "missing 1 required"),
         (ship.s(object()), "not JSON serializable"),
         (ship.s(1).set(eta=5), "use countdown"),
+        (ship.s(1).set(unique="ship:1"), "Celery would ignore unique"),
         (ship.s(1) | ship.s(), "a chain cannot"),
         (group(ship.s(1)), "a group cannot"),
         (chord([ship.s(1)], ship.s()), "a chord cannot"),

@@ -1,4 +1,4 @@
-"""A producer's SQLAlchemy transaction does not commit without a put that lacks its `await`."""
+"""A producer's transaction does not commit without a put that lacks its `await`."""
 
 import asyncio
 from contextlib import suppress

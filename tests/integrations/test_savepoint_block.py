@@ -526,14 +526,14 @@ def test_a_view_of_flask(simple):
     assert (statuses, simple.orders(), simple.keys()) == ([200, 409], ["a"], ["a"])
 
 
-def test_the_errors_for_a_late_put_name_the_block(local, local_sessions, caplog):
+def test_the_errors_for_a_late_put_name_the_block(local, local_sessions):
     with local_sessions() as session:
         session.commit()
         with pytest.raises(NoTransaction, match="savepoint_commits=True"):
             local.sync_outbox.put(session, OrderPlaced("a"))
         create_and_put(local, session, "a")
-
-    assert "app.begin(session, savepoint_commits=True)" in caplog.messages[0]
+        with pytest.raises(NoTransaction, match="savepoint_commits=True"):
+            session.close()
 
 
 def test_wrong_arguments(local, local_sessions):

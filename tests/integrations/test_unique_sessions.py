@@ -10,9 +10,9 @@ import sqlalchemy as sa
 from sqlalchemy.ext.asyncio import AsyncSession, async_sessionmaker
 from sqlalchemy.orm import Session
 
-from postroom import Postroom, Route
+from postroom import Message, Postroom, Route, chain_headers
 from postroom.connections.outages import code_of
-from postroom.errors import SchemaMismatch
+from postroom.errors import PutRefused, SchemaMismatch
 from postroom.integrations.sqlalchemy import SessionOutbox
 from postroom.testing.harness import Harness
 from tests.connections.mysql import on_servers
@@ -299,3 +299,55 @@ def test_puts_that_wait_for_seconds_survive_a_rollback_and_keep_their_timeout(ap
 
     assert sorted(results) == [0, 0, 0, 1]
     assert place.keys() == ["1"]
+
+
+@on_each_database
+@pytest.mark.parametrize("on_connection", [False, True])
+def test_a_claim_has_the_scope_of_its_headers(app, on_connection):
+    def put(value, tenant, request="1", **options):
+        with chain_headers({"tenant": tenant, "request": request}), app.begin() as session:
+            target = session.connection() if on_connection else session
+            return len(app.put(target, OrderPlaced("7"), unique=value, **options))
+
+    with app.begin() as session:  # a claim as earlier releases took it
+        app.put(session, OrderPlaced("7"), unique="old")
+
+    assert [put("a", "acme"), put("a", "acme"), put("old", "acme")] == [1, 0, 0]
+    with pytest.raises(PutRefused, match="unique_per="):
+        put("a", "globex")
+    assert put("a", "acme", "2", unique_per=[]) == 0
+    calls = [("b", "acme"), ("b", "globex"), ("b", "globex", "2"), ("old", "acme")]
+    assert [put(*call, unique_per=["Tenant"]) for call in calls] == [1, 1, 0, 0]
+
+
+@on_sqlite
+@pytest.mark.parametrize(("kind", "header"), [("webhook", "endpoint"), ("task", "task")])
+def test_each_endpoint_and_celery_task_has_its_own_claims(app, kind, header):
+    def put(name):
+        headers = {"event": "paid", header: name}
+        message = Message(type=f"postroom:calls:{kind}", payload=b"{}", headers=headers)
+        with chain_headers({"tenant": "acme"}), app.begin() as session:
+            return len(app.put(session, message, unique="paid:7"))
+
+    assert [put(name) for name in "abab"] == [1, 1, 0, 0]
+
+
+@on_sqlite
+def test_a_debounce_joins_no_call_of_another_tenant(app):
+    @app.task
+    def index(): ...
+
+    def defer(tenant, **options):
+        debounced = index.using(unique=7, unique_for="until_start", delay="1h", **options)
+        with chain_headers({"tenant": tenant}), app.begin() as session:
+            return len(debounced.defer(session))
+
+    assert [defer(tenant) for tenant in "abab"] == [1, 1, 0, 0]
+    assert [defer(tenant, unique_per=[]) for tenant in "ab"] == [1, 0]
+
+
+@on_sqlite
+async def test_a_unique_put_that_is_not_awaited_has_no_truth_value(app, async_engine):
+    async with AsyncSession(async_engine) as session, session.begin():
+        with pytest.raises(TypeError, match="await it"):
+            bool(app.put(session, OrderPlaced("7"), unique=7))

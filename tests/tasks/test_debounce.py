@@ -410,5 +410,6 @@ def test_webhooks_of_other_endpoints_and_other_celery_tasks_are_no_duplicates():
     others = replace(webhook, key="erp"), replace(call, headers={"task": "thumbnail"})
 
     assert (
-        len(set(map(Unique(value="7", until_start=True).digest_of, [webhook, call, *others]))) == 4
+        len(set(map(Unique(value="7", until_start=True).debounce_scope, [webhook, call, *others])))
+        == 4
     )

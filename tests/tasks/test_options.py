@@ -401,16 +401,36 @@ def test_a_sensitive_calls_task_group_shows_only_the_class_of_its_error():
 
 
 @pytest.mark.parametrize("transaction", [True, False])
-async def test_a_task_that_its_own_claim_stops_gets_a_warning(app, caplog, transaction):
-    @app.task(name=f"poll-{transaction}", transaction=transaction)
-    def poll(context):
-        poll.using(unique="job").defer(context)
+async def test_a_task_can_defer_itself_once_with_its_own_value(app, transaction):
+    runs = []
+
+    @app.task(transaction=transaction)
+    def poll(context, number: int):
+        runs.append(number)
+        if number < 3:
+            for _ in range(2):
+                poll.using(unique="job").defer(context, number + 1)
+            poll.using(unique="other").defer(context, 9)
 
     with app.begin() as session:
-        poll.using(unique="job").defer(session)
+        poll.using(unique="job").defer(session, 1)
     await run_all(app)
+    with app.begin() as session:
+        assert not poll.using(unique="job").defer(session, 1)
 
-    assert "until_start" in caplog.text
+    assert sorted(runs) == [1, 2, 3, 9]
+
+
+async def test_a_call_without_a_transaction_cannot_test_its_unique_put(app):
+    @app.task(transaction=False, retry=RetryPolicy(max_attempts=1))
+    def notify(context):
+        bool(notify.using(unique="job").defer(context))
+
+    with app.begin() as session:
+        notify.defer(session)
+    (dead,) = await run_all(app)
+
+    assert "does not know yet whether it is a duplicate" in dead.error
 
 
 async def test_the_dropped_puts_of_a_failed_call_are_reported(app, caplog):

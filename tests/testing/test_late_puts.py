@@ -1,4 +1,4 @@
-"""A put after the last commit, in the log and in the harness."""
+"""A put after the last commit, in the error of the close or in the log."""
 
 import asyncio
 import gc
@@ -21,6 +21,7 @@ from sqlalchemy.orm import Session, scoped_session, sessionmaker
 
 from postroom import Postroom
 from postroom.connections.sqlalchemy import begin_immediately
+from postroom.errors import NoTransaction
 from postroom.integrations.flask import FlaskPostroom
 from postroom.integrations.sqlalchemy import SessionOutbox
 from postroom.testing.harness import Harness
@@ -51,18 +52,22 @@ async def async_engine(place):
 
 @pytest.fixture
 def expect(caplog):
-    """Run a block in a harness; both it and the log must name the lines that were appended."""
+    """Run a block in a harness; a close, or else the log, must name the appended lines."""
 
     @contextmanager
-    def expecting(app):
-        lines, failures = [], []
+    def expecting(app, *, raises=True):
+        lines, raised = [], []
         try:
             with Harness(app):
                 yield lines
-        except RuntimeWarning as error:  # the tests raise warnings
-            failures = str(error).splitlines()
+                if not raises:
+                    gc.collect()
+        except NoTransaction as error:
+            raised = str(error).splitlines()
         records = [record for record in caplog.records if record.name == "postroom.outbox"]
-        assert [record.getMessage() for record in records] == failures
+        logged = [record.getMessage() for record in records]
+        failures, others = (raised, logged) if raises else (logged, raised)
+        assert others == []
         assert {record.levelno for record in records} <= {logging.ERROR}
         assert [failure.split(" came after")[0] for failure in failures] == [
             f"the put at {line}" for line in lines
@@ -104,10 +109,10 @@ def test_an_earlier_exception_or_a_clean_exit_excuses_no_put(app, engine, expect
             with Session(engine) as session:
                 session.commit()
                 lines.append(here(app.put(session, PLACED)))
-        with suppress(SystemExit), Session(engine) as session:
-            session.commit()
-            lines.append(here(app.put(session, PLACED)))
-            raise SystemExit(0)
+    with expect(app) as lines, Session(engine) as session:
+        session.commit()
+        lines.append(here(app.put(session, PLACED)))
+        raise SystemExit(0)
 
 
 async def test_nor_does_a_clean_exit_from_async_code(async_engine, expect):
@@ -197,7 +202,7 @@ def test_nor_is_it_in_an_outer_transaction(app, engine):
             app.put(session, PLACED)
         outbox_rows = connection.scalar(text("select count(*) from postroom_outbox"))
 
-    assert outbox_rows == 0  # and the harness has not warned
+    assert outbox_rows == 0
 
 
 @pytest.mark.parametrize("change", ["flush", "update"])
@@ -230,7 +235,7 @@ def test_a_scoped_session_is_removed_or_only_collected(app, engine, expect, endi
         sessions.commit()
         return here(app.put(sessions, PLACED))
 
-    with expect(app) as lines:
+    with expect(app, raises=ending == "remove") as lines:
         lines.append(place_order())
         (sessions.remove if ending == "remove" else sessions.registry.clear)()
 
@@ -246,9 +251,11 @@ async def test_async_sessions_and_connections(async_engine, expect):
             lines.append(here(await app.put(session, PLACED)))
             await session.execute(READ)
             lines.append(here(await app.outbox.put(session, PLACED)))
+    with expect(app) as lines:
         await sessions.commit()
         lines.append(here(app.put(sessions, PLACED)))
         await sessions.remove()
+    with expect(app, raises=False) as lines:
         async with async_engine.connect() as connection:
             await connection.execute(READ)
             await connection.commit()
@@ -261,15 +268,15 @@ async def test_async_sessions_and_connections(async_engine, expect):
 def test_only_a_plain_close_is_reported(app, engine, expect, opening, ending):
     opened = Session(engine) if opening == "session" else engine.connect()
 
-    with expect(app) as lines, suppress(Changed), opened:
+    with expect(app, raises=opening == "session") as lines, suppress(Changed), opened:
         opened.execute(READ)
         opened.commit()
         opened.execute(READ)
         line = here(app.put(opened, PLACED))
         if ending == "raise":
             raise Changed
-        getattr(opened, ending)()
         lines.extend([line] if ending == "close" else [])
+        getattr(opened, ending)()
 
 
 @pytest.mark.parametrize("opening", ["session", "connection"])
@@ -334,17 +341,15 @@ def test_flask_reports_at_its_teardown_unless_the_view_raises(engine, expect, st
     def place_order():
         db.session.commit()
         line = here(postroom.put(db.session, PLACED))
+        lines.extend([line] if status == 200 else [])
         if status == 500:
             raise Changed
         return line if status == 200 else abort(status)
 
     with expect(postroom.for_app(flask)) as lines:
-        response = flask.test_client().post("/")
-        lines.extend([response.text] if status == 200 else [])
+        assert flask.test_client().post("/").status_code == status != 200
     with flask.app_context():
         db.engine.dispose()
-
-    assert response.status_code == status
 
 
 @pytest.mark.parametrize("is_async", [False, True])
@@ -364,7 +369,7 @@ def test_a_fastapi_dependency(engine, async_engine, expect, is_async, status):
         line = here(app.put(session, PLACED))
         if status != 200:
             raise HTTPException(status)
-        return line
+        lines.append(line)
 
     @api.post("/False")
     def place_order(session: Annotated[Any, Depends(sync_session)]):
@@ -377,75 +382,62 @@ def test_a_fastapi_dependency(engine, async_engine, expect, is_async, status):
         return put_late(session)
 
     with expect(app) as lines:
-        response = TestClient(api).post(f"/{is_async}")
-        lines.extend([response.json()] if status == 200 else [])
-
-    assert response.status_code == status
+        assert TestClient(api).post(f"/{is_async}").status_code == status != 200
 
 
-def test_a_failed_assertion_names_the_put_of_an_open_session(app, engine):
-    with Session(engine) as session, Harness(app) as outbox:
-        session.commit()
-        line = here(app.put(session, PLACED))
+def test_the_close_raises_once_and_leaves_a_usable_session(app, engine, place):
+    session = Session(engine)
+    session.commit()
+    app.put(session, OrderPlaced("late"))
+    session.execute(READ)
 
-        with pytest.raises(AssertionError, match="session is still open") as failure:
-            outbox.assert_put(PLACED)
+    with pytest.raises(NoTransaction, match="came after the commit"):
+        session.close()
+    assert engine.pool.checkedout() == 0
+    app.put(session, PLACED)
+    session.commit()
+    session.close()
 
-    assert line in str(failure.value)
+    assert place.keys() == ["1"]
 
 
-def test_the_harness_only_warns(app, engine):
-    with (  # noqa: PT031
-        pytest.warns(RuntimeWarning, match="^the put at"),
-        Harness(app),
-        Session(engine) as session,
-    ):
+def test_a_change_that_was_not_flushed_prevents_the_error(app, engine, place):
+    with Session(engine) as session:
         session.commit()
         app.put(session, PLACED)
+        session.add(Order("2"))
+
+    assert place.keys() == []
 
 
-def test_the_error_of_the_block_gets_a_note(app, engine):
-    with pytest.raises(Changed) as failure, Harness(app):  # noqa: PT012
-        with Session(engine) as session:
-            session.commit()
-            line = here(app.put(session, PLACED))
-        raise Changed
+def test_a_test_that_rolls_back_gets_the_same_error(app, engine, expect):
+    begin_immediately(engine)
 
-    assert line in failure.value.__notes__[0]
+    with (
+        expect(app) as lines,
+        engine.connect() as connection,
+        connection.begin(),
+        Session(connection, join_transaction_mode="create_savepoint") as session,
+    ):
+        session.commit()
+        lines.append(here(app.put(session, PLACED)))
 
 
-@pytest.mark.parametrize("check", ["assert_nothing_put", "drain"])
-def test_a_test_may_expect_that_a_closed_session_sends_nothing(app, engine, check):
-    with Harness(app) as outbox:
-        with Session(engine) as session:
+@pytest.mark.parametrize("kind", ["context", "joined", "own"])
+def test_a_late_put_on_a_session_of_a_task_fails_the_attempt(app, engine, kind):
+    @app.task(transaction=kind != "own")
+    def place_order(context):
+        with context.connection if kind == "context" else Session(engine) as session:
+            session.add(Order("1"))
             session.commit()
             app.put(session, PLACED)
 
-        assert not getattr(outbox, check)()
+    with Harness(app) as outbox:
+        with app.begin() as session:
+            place_order.defer(session)
 
-
-@pytest.mark.parametrize("is_seen", [False, True])
-def test_in_an_outer_transaction_only_an_unseen_put_fails(app, engine, caplog, is_seen):
-    begin_immediately(engine)
-    failure = ""
-
-    try:
-        with Harness(app) as outbox, engine.connect() as connection:
-            transaction = connection.begin()
-            with (
-                outbox.joined(connection),
-                Session(connection, join_transaction_mode="create_savepoint") as session,
-            ):
-                session.commit()
-                line = here(app.put(session, PLACED))
-                if is_seen:
-                    outbox.assert_put(PLACED)
-            transaction.rollback()
-    except RuntimeWarning as error:  # the tests raise warnings
-        failure = str(error)
-
-    assert (failure == "") if is_seen else (line in failure)
-    assert caplog.text == ""
+        with pytest.raises(NoTransaction, match="the put at"):
+            outbox.drain()
 
 
 def test_the_owner_of_the_connection_may_still_commit(app, engine, place, caplog):

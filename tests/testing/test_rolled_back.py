@@ -98,6 +98,7 @@ async def test_async_handlers_see_the_tests_rows_and_leave_nothing(place):
                     app.put(session, OrderPlaced("1"))
                     await session.commit()
                     app.put(session, OrderPlaced("rolled back"))
+                    await session.rollback()
                 assert outbox.of(OrderPlaced) == [OrderPlaced("1")]
                 with pytest.raises(SettingsError, match="await drain_async"):
                     outbox.drain()

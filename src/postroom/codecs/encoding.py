@@ -2,7 +2,7 @@
 
 import re
 from annotationlib import Format, get_annotations
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import replace
 from datetime import datetime
 from functools import lru_cache
@@ -37,7 +37,7 @@ from postroom.message import (
 class PutOptions(TypedDict, total=False):
     """The options for putting an event.
 
-    A prebuilt `Message` takes only `properties`, `unique` and `unique_for`.
+    A prebuilt `Message` takes only `properties` and the options of a unique put.
     """
 
     type: type | str | None
@@ -67,9 +67,11 @@ class PutOptions(TypedDict, total=False):
 
     By default it lasts 24 hours, and at least until an hour after `deliver_at`.
     """
+    unique_per: Sequence[str] | None
+    """The headers, such as a tenant, for each of whose values the `unique` value is separate."""
 
 
-_UNIQUE_OPTIONS = frozenset({"unique", "unique_for"})
+_UNIQUE_OPTIONS = frozenset({"unique", "unique_for", "unique_per"})
 _MESSAGE_OPTIONS = frozenset(PutOptions.__annotations__) - _UNIQUE_OPTIONS
 UNIQUE_NEEDS_PUT = "a Message cannot carry `unique` or `unique_for`; pass them to put() with it"
 

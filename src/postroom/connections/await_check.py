@@ -1,10 +1,11 @@
 """Notice a write that was called without `await`; Python only issues a warning.
 
 In a handler, or a SQLAlchemy hook before its commit, it fails the attempt. Elsewhere it is logged,
-and SQLAlchemy's commit fails; other clients have no hook for that.
+and the commit fails: clients other than SQLAlchemy have no hook for that, so they are closed.
 """
 
 import asyncio
+import socket
 import sys
 import threading
 from collections.abc import Callable, Coroutine, Iterable
@@ -15,7 +16,7 @@ from types import FunctionType, MethodType
 from typing import Any, NamedTuple, Self, cast
 
 from postroom._internal.logs import get_logger
-from postroom.connections.detect import unwrapped
+from postroom.connections.detect import client_name, unwrapped
 
 _log = get_logger("postroom.outbox")
 _current = ContextVar["AwaitCheck | None"]("postroom_await_check", default=None)
@@ -65,6 +66,23 @@ class _Call:
             from postroom.connections.sqlalchemy_sessions import refuse_commit
 
             refuse_commit(connection, _NOT_AWAITED_BEFORE_COMMIT % self.site)
+        else:
+            with suppress(Exception):  # it is closed already, or back in asyncpg's pool
+                _close_if_in_transaction(connection)
+
+
+def _close_if_in_transaction(connection: Any) -> None:
+    match client_name(connection.__class__):
+        case "asyncpg" if connection.is_in_transaction():
+            connection.terminate()
+        case "psycopg, awaited" if connection.pgconn.transaction_status:
+            # Its blocks would end without an error if it knew that it is closed.
+            with socket.socket(fileno=socket.dup(connection.fileno())) as duplicate:
+                duplicate.shutdown(socket.SHUT_RDWR)
+        case "asyncmy" | "aiomysql" if connection.get_transaction_status():
+            connection.close()
+        case "aiosqlite" if connection.in_transaction:
+            connection.stop()
 
 
 class _Failure(NamedTuple):

@@ -1,6 +1,5 @@
 """The stores whose writes a test harness has taken over."""
 
-from dataclasses import dataclass
 from typing import Protocol
 
 from postroom.message import Message
@@ -10,29 +9,6 @@ SERVICE_COMMITS = (
     "If code that you call commits, surround it and the put with "
     "`with app.begin(session, savepoint_commits=True):`"
 )
-
-
-@dataclass(slots=True, kw_only=True, eq=False)
-class LatePut:
-    """A put into a session or connection that has committed before."""
-
-    kind: str
-    """Either "session" or "connection"."""
-    line: str
-    types: frozenset[str]
-    is_open: bool = True
-    """Whether a commit may still follow."""
-
-    def describe(self) -> str:
-        """Return the cause and the fix."""
-        state = "is still open" if self.is_open else "ended"
-        other_fix = f". {SERVICE_COMMITS}" if self.kind == "session" else ""
-        return (
-            f"the put at {self.line} came after the commit, and is not sent "
-            f"({', '.join(sorted(self.types))}): a {self.kind} {state} without a commit of that "
-            f"put. Call put() or defer() before {self.kind}.commit(); to drop a put on purpose, "
-            f"call {self.kind}.rollback(){other_fix}"
-        )
 
 
 class Capture(Protocol):
@@ -52,14 +28,6 @@ class Capture(Protocol):
 
     def redirect(self, rows: list[Addressed]) -> list[Addressed]:
         """Return the rows to write in place of these."""
-        ...
-
-    def put_late(self, put: LatePut) -> None:
-        """Record a put that needs another commit."""
-        ...
-
-    def lost(self, put: LatePut, *, is_collected: bool) -> None:
-        """Record that its session or connection was closed or collected without that commit."""
         ...
 
 

@@ -1,12 +1,12 @@
 """Report a put that follows the last commit of a SQLAlchemy session or connection.
 
-Such a put cannot be refused, because another commit may follow. It is reported when its session or
-connection is closed or collected, unless a commit or a rollback came first, an exception causes the
-close, or the session has other writes.
+Such a put cannot be refused, because another commit may follow. The session's `close` raises,
+unless a commit or a rollback came first, an exception causes the close, or the session has other
+writes. A collected session only logs it, as does a connection, whose other writes are unknown.
 
 Raw SQL counts as a write if it returns no rows and has a row count above zero. The end of a view of
-an application with `FlaskPostroom` by an exception counts as such a close. With
-`join_transaction_mode="create_savepoint"` nothing is logged, but the test harness still fails.
+an application with `FlaskPostroom` by an exception counts as such a close, and so does a test's
+teardown: a test that owns the session may call code that leaves the commit to its caller.
 
 Commits are seen only if the application or outbox was created after `sqlalchemy.orm` was imported,
 or by `from_engine` or `from_url`. Without those two, the commits of an engine's connections are
@@ -15,6 +15,7 @@ missed until the first put on one of them.
 
 import asyncio
 import inspect
+import os
 import sys
 from collections.abc import Iterable, Iterator, Sequence
 from contextlib import contextmanager, suppress
@@ -31,9 +32,10 @@ from sqlalchemy.util.concurrency import await_only, in_greenlet
 
 from postroom._internal.logs import get_logger
 from postroom.connections.await_check import is_sqlalchemy
-from postroom.connections.captures import Capture, LatePut, captures
+from postroom.connections.captures import SERVICE_COMMITS
 from postroom.connections.detect import unwrapped
-from postroom.connections.sqlalchemy_sessions import INTERNAL, connections_of, sync_target
+from postroom.connections.sqlalchemy_sessions import INTERNAL, sync_target
+from postroom.errors import NoTransaction
 from postroom.message import Message
 
 _log = get_logger("postroom.outbox")
@@ -46,6 +48,7 @@ _USER = "_postroom_user"
 """The same, also if the session has only joined the connection."""
 _IN_SAVEPOINTS = "postroom.late_puts"
 """The key in `Session.info` of the innermost `SavepointPuts`."""
+_UNITTEST_TEARDOWN = {"tearDown", "asyncTearDown", "doCleanups"}
 _committed = WeakKeyDictionary[object, "ref[_Watch] | None"]()
 """The pool's checkouts that have committed, each with the watch of its connection."""
 
@@ -55,7 +58,24 @@ class LastCommit:
     """A session's last commit."""
 
     logs_late_puts: bool
-    """False within an outer transaction, and once the session has written something else."""
+    """False once the session has written something else."""
+
+
+class LatePut(NamedTuple):
+    """A put into a session or connection that has committed before."""
+
+    kind: str
+    line: str
+    types: frozenset[str]
+
+    def describe(self) -> str:
+        """Return the cause and the fix."""
+        other_fix = f". {SERVICE_COMMITS}" if self.kind == "session" else ""
+        return (
+            f"the put at {self.line} came after the commit, and is not sent "
+            f"({', '.join(sorted(self.types))}). Call put() or defer() before {self.kind}.commit()"
+            f"; to drop a put on purpose, call {self.kind}.rollback(){other_fix}"
+        )
 
 
 @dataclass(slots=True)
@@ -97,10 +117,8 @@ def ignore_last_commit(session: Session) -> None:
 
 
 class _Call(NamedTuple):
-    put: LatePut
     task: ref[asyncio.Task[Any]] | None
     savepoint: SessionTransaction | None
-    capture: Capture | None
     handled: BaseException | None
     """The exception in whose `except` block it was called."""
 
@@ -109,12 +127,13 @@ class _Watch:
     """The late puts of one session or connection that wait for a commit."""
 
     def __init__(self) -> None:
-        self.calls: dict[tuple[str, frozenset[str]], _Call] = {}
+        self.calls: dict[LatePut, _Call] = {}
         """The latest for each line and types, so that a loop takes no more memory."""
-        self.logs = True
+        self.lost: list[LatePut] | None = None
+        """During a session's `close`: the puts for which that raises."""
 
     def __del__(self) -> None:
-        self._report(is_collected=True)
+        self._report()
 
     def forget(self, savepoint: SessionTransaction | None = None) -> None:
         """Drop all puts, or those within this savepoint."""
@@ -123,34 +142,32 @@ class _Watch:
             while inner is not None and inner is not savepoint:
                 inner = inner.parent
             if inner is savepoint:
-                call.put.is_open = False
                 del self.calls[key]
 
     def close(self) -> None:
         """Report the puts, unless an exception causes the close."""
         tasks = [call.task() for call in self.calls.values() if call.task is not None]
         handled = [call.handled for call in self.calls.values()]
-        if self.calls and _is_unwinding(tasks, handled):
+        if self.calls and (_is_unwinding(tasks, handled) or _is_tearing_down()):
             self.forget()
-        self._report(is_collected=False)
+        self._report()
 
-    def _report(self, *, is_collected: bool) -> None:
-        calls = list(self.calls.values())
-        self.forget()
-        for call in calls:
-            if self.logs:
-                _log.error("%s", call.put.describe())
-            if call.capture is not None:
-                call.capture.lost(call.put, is_collected=is_collected)
+    def _report(self) -> None:
+        puts, self.calls = list(self.calls), {}
+        if self.lost is not None:
+            self.lost += puts
+            return
+        for put in puts:
+            _log.error("%s", put.describe())
 
 
-def note_put(session: Session, store: object, messages: Iterable[Message]) -> None:
+def note_put(session: Session, messages: Iterable[Message]) -> None:
     """Watch a put into a session that has committed before."""
     if hasattr(session, _COMMIT):
-        _add(session, store, messages)
+        _add(session, messages)
 
 
-def note_write(connection: object, store: object, messages: Iterable[Message]) -> None:
+def note_write(connection: object, messages: Iterable[Message]) -> None:
     """The same for a put that has written its rows, with any client."""
     connection = unwrapped(connection)
     if not is_sqlalchemy(connection):
@@ -165,7 +182,7 @@ def note_write(connection: object, store: object, messages: Iterable[Message]) -
     if not any(
         _module(frame) == "postroom.sessions.outbox" for frame in takewhile(_is_ours, _stack())
     ):
-        _add(target, store, messages)
+        _add(target, messages)
 
 
 def last_commit(session: Session) -> LastCommit:
@@ -201,7 +218,7 @@ def _has_committed(target: Session | Connection) -> bool:
     return hasattr(target, _COMMIT)
 
 
-def _add(target: Session | Connection, store: object, messages: Iterable[Message]) -> None:
+def _add(target: Session | Connection, messages: Iterable[Message]) -> None:
     if isinstance(target, Session) and (target.new or target.deleted or target.dirty):
         _on_change(target)
         return
@@ -217,25 +234,39 @@ def _add(target: Session | Connection, store: object, messages: Iterable[Message
         if isinstance(target, Connection):
             event.listen(target, "rollback", _on_connection_rollback)
             event.listen(target, "rollback_savepoint", _forget)
+        else:
+            vars(target)["close"] = partial(_close, ref(target))
     if isinstance(target, Connection):
         _committed[target.connection], savepoint = ref(watch), None
     else:
-        watch.logs, savepoint = last_commit(target).logs_late_puts, target.get_nested_transaction()
-    types = frozenset(message.type for message in messages)
-    earlier, capture = watch.calls.get((line, types)), captures.get(id(store))
+        savepoint = target.get_nested_transaction()
     kind = "connection" if isinstance(target, Connection) else "session"
-    put = LatePut(kind=kind, line=line, types=types) if earlier is None else earlier.put
+    put = LatePut(kind, line, frozenset(message.type for message in messages))
     task = None
     with suppress(RuntimeError):  # no event loop
         task = asyncio.current_task()
-    watch.calls[line, types] = _Call(
-        put, None if task is None else ref(task), savepoint, capture, sys.exception()
-    )
-    if capture is not None:
-        capture.put_late(put)
+    watch.calls[put] = _Call(None if task is None else ref(task), savepoint, sys.exception())
     puts = target.info.get(_IN_SAVEPOINTS) if isinstance(target, Session) else None
     if puts is not None and puts.has_committed and savepoint is None:
         puts.waiting.add(put)
+
+
+def _close(reference: ref[Session]) -> None:
+    """Raise only after the close; an error in a listener would skip the other listeners."""
+    if (session := reference()) is None:
+        return
+    if session.new or session.deleted or session.dirty:
+        _on_change(session)
+    watch: _Watch = getattr(session, _WATCH)
+    lost = watch.lost = []
+    try:
+        type(session).close(session)
+    finally:
+        watch.lost = None
+    if lost and (puts := session.info.get(_IN_SAVEPOINTS)) and puts.discarded:
+        raise NoTransaction(puts.describe_discarded())
+    if lost:
+        raise NoTransaction("\n".join(put.describe() for put in lost))
 
 
 # Telling a failure from a forgotten commit
@@ -269,6 +300,12 @@ def _is_unwinding(
         return False
     is_clean_exit = isinstance(error, SystemExit) and not error.code
     return not is_clean_exit and all(error is not earlier for earlier in handled)
+
+
+def _is_tearing_down() -> bool:
+    if os.environ.get("PYTEST_CURRENT_TEST", "").endswith("(teardown)"):
+        return True
+    return not _UNITTEST_TEARDOWN.isdisjoint(frame.f_code.co_name for frame in _stack())
 
 
 async def _current_exception() -> BaseException | None:
@@ -338,8 +375,7 @@ def _on_committing(session: Session) -> None:
 def _on_commit(session: Session) -> None:
     if not session.in_nested_transaction():
         _forget(session)
-        is_within_outer = any(map(Connection.in_transaction, connections_of(session)))
-        setattr(session, _COMMIT, LastCommit(logs_late_puts=not is_within_outer))
+        setattr(session, _COMMIT, LastCommit(logs_late_puts=True))
         if (puts := session.info.get(_IN_SAVEPOINTS)) is not None:
             puts.has_committed = True
             puts.waiting.clear()
@@ -361,9 +397,7 @@ def _on_end(session: Session, transaction: SessionTransaction) -> None:
         puts.waiting.clear()
     if not watch.calls:
         return
-    for connection, _, owns_transaction, _ in transaction._connections.values():  # noqa: SLF001
+    for _, _, owns_transaction, _ in transaction._connections.values():  # noqa: SLF001
         if not owns_transaction:  # the rows are still there, for the connection's owner to commit
             watch.forget()
-        elif connection.in_transaction():  # a test that rolls back
-            watch.logs = False
     watch.close()

@@ -15,7 +15,14 @@ from postroom.connections.await_check import AwaitCheck, must_await
 from postroom.connections.call_scope import CallScope
 from postroom.consumer.scope import ContextScope, guard_connection
 from postroom.message import Message
-from postroom.outbox import Outbox, PreparedPut, SyncOutbox, in_codec_thread, prepare_put
+from postroom.outbox import (
+    Outbox,
+    PreparedPut,
+    SyncOutbox,
+    UnclaimedMessages,
+    in_codec_thread,
+    prepare_put,
+)
 from postroom.tracing import NO_SPAN, ProcessSpan
 
 
@@ -137,8 +144,11 @@ class _BaseCallContext(_BaseContext):
     def _add_put(self, events: Sequence[object], options: PutOptions) -> tuple[Message, ...]:
         with self._scope, self._scope.caused_by(self.message), self._span.for_put():
             prepared = prepare_put(self._call.outbox, events, options)
-            self._call.puts.append(prepared)
-        return prepared.messages
+            return self._keep(prepared)
+
+    def _keep(self, prepared: PreparedPut) -> tuple[Message, ...]:
+        self._call.puts.append(prepared)
+        return UnclaimedMessages(prepared.messages) if prepared.unique else prepared.messages
 
     if not TYPE_CHECKING:
 
@@ -158,7 +168,7 @@ class CallContext(_BaseCallContext):
     def put(self, *events: object, **options: Unpack[PutOptions]) -> tuple[Message, ...]:
         """Put follow-up messages; they commit with the inbox row, after the handler returns.
 
-        Only then is a unique put checked, so the result does not show a duplicate.
+        Only then is a unique put checked, so `bool` of its result raises TypeError.
         """
         return self._add_put(events, options)
 
@@ -185,8 +195,7 @@ class AsyncCallContext(_BaseCallContext):
             prepared = await in_codec_thread(
                 lambda: prepare_put(self._call.outbox, events, options)
             )
-            self._call.puts.append(prepared)
-        return prepared.messages
+            return self._keep(prepared)
 
     @must_await
     async def _run_sync[T](self, function: Callable[[], T]) -> T:

@@ -40,10 +40,10 @@ from postroom.outbox import (
     QueuedMessages,
     SyncOutbox,
     SyncOutboxPort,
+    UnclaimedMessages,
     claim_for,
     ids_for,
     prepare_put,
-    store_for,
 )
 from postroom.route import Routes
 from postroom.sessions.pending import (
@@ -226,12 +226,12 @@ class SessionOutbox:
         messages, unique = prepared
         if unique is None:
             pending.add(messages, owner, outbox=outbox)
-            note_put(owner.session, store_for(outbox), messages)
+            note_put(owner.session, messages)
             return QueuedMessages(messages)
         item = PendingMessage(messages[0], owner, None, outbox, unique=unique)
         if isinstance(session, AsyncSession | async_scoped_session):
             pending.append(item)
-            note_put(owner.session, store_for(outbox), messages)
+            note_put(owner.session, messages)
             unclaimed = _Unclaimed(messages)
             awaited = session if isinstance(session, AsyncSession) else session()
             unclaimed.claim = partial(awaited.run_sync, self._claim_queued, pending, item, unique)
@@ -240,7 +240,7 @@ class SessionOutbox:
         if item.is_duplicate:
             return QueuedMessages()
         pending.append(item)
-        note_put(owner.session, store_for(outbox), messages)
+        note_put(owner.session, messages)
         return QueuedMessages(messages)
 
     def _queue_unencoded(
@@ -254,7 +254,7 @@ class SessionOutbox:
             items = deferred.deferred_items(outbox, events, options, owner)
         for item in items:
             pending.append(item)
-        note_put(owner.session, store_for(outbox), (item.message for item in items))
+        note_put(owner.session, (item.message for item in items))
 
         def finish(inner: Session) -> tuple[Message, ...]:
             deferred.finish_or_drop(pending, items)
@@ -500,7 +500,7 @@ class SessionOutbox:
         return [pull for cls, pull in self._collectors if isinstance(instance, cls)]
 
 
-class _Unclaimed(QueuedMessages):
+class _Unclaimed(UnclaimedMessages):
     """A unique put into an async session; without an `await`, the commit takes its claim."""
 
     claim: Callable[[], Awaitable[bool]]

@@ -147,7 +147,7 @@ def close_all(sessions: list[Session]) -> None:
     """Close the sessions; async ones need `greenlet_spawn`."""
     for session in sessions:
         with suppress(SQLAlchemyError):  # a lost connection must not repeat the call
-            session.close()
+            type(session).close(session)  # a late put has failed the attempt already
 
 
 @event.listens_for(Session, "after_commit")

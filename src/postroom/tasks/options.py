@@ -1,6 +1,6 @@
 """The options of a task and of its calls, and their checks."""
 
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from datetime import UTC, datetime, timedelta
 from typing import Any, Literal, TypedDict
 from uuid import UUID
@@ -62,6 +62,7 @@ class DeferOptions(TypedDict, total=False):
     expires_at: datetime | None
     unique: str | UUID | int | None
     unique_for: Duration | Literal["until_start"] | None
+    unique_per: Sequence[str] | None
     headers: Mapping[str, str] | None
 
 

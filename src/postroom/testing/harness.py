@@ -5,11 +5,7 @@ sends them, and the other messages of a development database stay as they are.
 """
 
 import asyncio
-import gc
-import os
 import secrets
-import traceback
-import warnings
 from collections import Counter
 from collections.abc import Awaitable, Callable, Coroutine, Iterable, Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
@@ -25,7 +21,7 @@ from postroom.app.wiring import installed, resources_of
 from postroom.brokers.memory import MemoryBroker
 from postroom.checks.sends import assert_declared
 from postroom.codecs.unique import debounce_name
-from postroom.connections.captures import LatePut, captures
+from postroom.connections.captures import captures
 from postroom.consumer import Consumer, ParkGaps, Result
 from postroom.consumer.derived import subscribes_to
 from postroom.consumer.options import ConsumerOptions
@@ -48,7 +44,6 @@ _INBOX = "postroom-test"
 _ROUTE = inbox_route(_INBOX)
 _PAGE = 500
 _MAX_ROUNDS = 100
-_UNITTEST_TEARDOWN = {"tearDown", "asyncTearDown", "doCleanups"}
 
 
 class _Puts:
@@ -63,9 +58,6 @@ class _Puts:
         self._salt = secrets.token_bytes(16)
         self.recording = False
         """False outside a test's block, where nothing would delete the rows."""
-        self.late: dict[LatePut, bool] = {}
-        """The puts after a commit, each with whether the test has since read the outbox."""
-        self.losses: set[LatePut] = set()
 
     def salt(self, message: Message, *, until_start: bool) -> bytes:
         if not until_start:
@@ -88,25 +80,6 @@ class _Puts:
         for row in rows:
             self.routes.setdefault(row.message.id, set()).add(row.route)
         return list({row.message.id: Addressed(_ROUTE, row.message) for row in rows}.values())
-
-    def put_late(self, put: LatePut) -> None:
-        if self.recording:
-            self.late[put] = False
-
-    def lost(self, put: LatePut, *, is_collected: bool) -> None:
-        # A test that owns the session may call code that leaves the commit to its caller.
-        if is_collected or not _is_tearing_down():
-            self.losses.add(put)
-
-    def note_read(self) -> None:
-        """Leave the late puts so far to the test's assertions, which may expect their loss."""
-        self.late = dict.fromkeys(self.late, True)
-
-    def describe_losses(self, *, read_too: bool) -> str:
-        late = [put for put, is_read in self.late.items() if read_too or not is_read]
-        if any(put.is_open for put in late):
-            gc.collect()  # a session that nobody has closed
-        return "\n".join(dict.fromkeys(put.describe() for put in late if put in self.losses))
 
     def queries(self) -> Iterator[Query]:
         ids = list(self.routes)
@@ -163,27 +136,10 @@ class Harness(PutAssertions):
             self._undo = undo.pop_all()
         return self
 
-    def __exit__(self, *details: object) -> None:
-        """Delete the block's messages, and restore the application.
-
-        Gives a RuntimeWarning if a put was lost because it came after the last commit, unless an
-        assertion or `drain` followed it. If the block has raised, its error gets a note instead.
-
-        A test that looks after the put may expect that nothing is sent. A session that is still
-        open causes no warning either, because the code under test may leave the commit to its
-        caller.
-        """
-        __tracebackhide__ = True
-        error = details[1] if len(details) > 1 else None
-        report = self._puts.describe_losses(read_too=error is not None)
-        self._puts.late.clear()
+    def __exit__(self, *_: object) -> None:
+        """Delete the block's messages, and restore the application."""
         with self._undo, suppress(StoreError):  # the test may have dropped its database
             self.clear()
-        if report and isinstance(error, BaseException):
-            error.add_note(report)
-        elif report:
-            # Not an error, because a close may discard a put on purpose.
-            warnings.warn(report, RuntimeWarning, stacklevel=2)
 
     def _isolate(self, undo: ExitStack) -> None:
         """Replace the brokers and capture the puts until `undo` closes; it does not connect."""
@@ -262,7 +218,6 @@ class Harness(PutAssertions):
         """Like `drain`; async handlers run on the lifespan's event loop, or else on this one."""
         __tracebackhide__ = True
         self._failed.clear()
-        self._puts.note_read()
         return await self._on_app_loop(self._drain(scheduled=scheduled))
 
     def _drain_after_commit(self, wait: Callable[[Awaitable[int]], int] | None) -> None:
@@ -362,7 +317,6 @@ class Harness(PutAssertions):
         return count
 
     def _read(self) -> Sequence[Record]:
-        self._puts.note_read()
         entries = self._joined_entries()
         if entries is None:
             entries = self._blocking(self._with_store(self._entries))
@@ -374,9 +328,7 @@ class Harness(PutAssertions):
             f"\n{missing} more were cancelled, not committed, or put into another database; if the "
             "test has its own engine, pass it as engine=, and if it rolls back, use joined()"
         )
-        unsent = [put for put in self._puts.late if put.is_open or put in self._puts.losses]
-        late = "".join(dict.fromkeys(f"\n{put.describe()}" for put in unsent))
-        return super()._summary() + late + (hint if missing else "")
+        return super()._summary() + (hint if missing else "")
 
     def _joined_entries(self) -> list[Entry] | None:
         if self._joined is None:
@@ -423,13 +375,6 @@ class Harness(PutAssertions):
                 "after the `async with` block, or give the application a store URL"
             )
         return _run_in_thread(work)
-
-
-def _is_tearing_down() -> bool:
-    if os.environ.get("PYTEST_CURRENT_TEST", "").endswith("(teardown)"):
-        return True
-    callers = (frame.f_code.co_name for frame, _ in traceback.walk_stack(None))
-    return not _UNITTEST_TEARDOWN.isdisjoint(callers)
 
 
 def _run_in_thread[T](work: Coroutine[Any, Any, T]) -> T:

@@ -15,7 +15,6 @@ from kombu.utils import json
 from postroom._derived_ids import requested_ids
 from postroom._internal.clock import check_span
 from postroom._internal.durations import Duration, to_timedelta
-from postroom._internal.logs import warn_once
 from postroom.app.host import Host, bound_consumer, require_sync_put
 from postroom.chain import chain_headers_of
 from postroom.connections import SqlalchemySession, SyncConnection
@@ -102,9 +101,12 @@ class CeleryOutbox:
         """
         self._require_own_task(signature)
         options = signature.options | options
-        if misplaced := sorted(options.keys() & {"unique", "unique_for", "expires_in"}):
-            fix = "use Celery's `expires`, and pass `unique` to app.put with this message"
-            warn_once(f"task {signature.task}", f"Celery ignores {', '.join(misplaced)}", fix)
+        misplaced = options.keys() & {"unique", "unique_for", "unique_per", "expires_in"}
+        if misplaced and not count_overrides(signature):  # a task's own class may read them
+            raise InvalidMessage(
+                f"Celery would ignore {', '.join(sorted(misplaced))}: use its `expires`, and pass "
+                "`unique` to app.put(session, tasks.message(signature), unique=...)"
+            )
         # A given task id may be any text, and may be used twice; a message id may not.
         message_id = self._message_id(signature, options.get("task_id"))
         options["task_id"] = str(options.get("task_id") or message_id)
