@@ -12,7 +12,9 @@ import pytest
 from postroom import Postroom, Query
 from postroom._internal.logs import warn_once
 from postroom._observers import Observers
+from postroom.abilities.tasks import TICK
 from postroom.consumer.scheduler import Scheduler
+from postroom.consumer.task_lookup import is_declared_by
 from postroom.errors import SettingsError, UnknownType
 from postroom.operations import Operations, Search, Selection
 from postroom.testing.harness import Harness
@@ -99,18 +101,26 @@ def test_a_call_and_its_hook_find_their_module_whatever_each_process_imports(
     assert project.ran == [("postage.tasks", 1), ("postage.tasks", "")]
 
 
-@pytest.mark.parametrize("body", ["...", "raise RuntimeError('runs in the worker')", "print(1)"])
-@pytest.mark.parametrize("sender", ["kiosk_web", "kiosk.views", "website.jobs"])
-def test_a_call_runs_the_only_task_with_its_name(project, caplog, sender, body):
-    source = f"import names_support\n@names_support.app.task\ndef cleanup(number: int): {body}"
-    call = call_of(*project.start(sender, source=source))
-    app, _ = project.start("kiosk.jobs")
+@pytest.mark.parametrize("suffix", ["", ":failed"])
+def test_a_call_of_another_modules_task_waits_until_one_is_named(project, suffix):
+    call = call_of(*project.start("uploads"))
+    call = replace(call, type=call.type + suffix)
 
-    run(app, call)
-    run(app, replace(call, type=f"{call.type}:failed"))
+    with pytest.raises(UnknownType, match=r'cleanup in uploads.* in accounts.*name="cleanup"'):
+        run(project.start("accounts")[0], call)
+    assert not is_declared_by("accounts", call.type, call)
+    assert not project.ran
 
-    assert project.ran == [("kiosk.jobs", 1), ("kiosk.jobs", "")]
-    assert caplog.text.count(f"also runs the calls of cleanup in {sender}") == 1
+    run(project.start("accounts", options='name="cleanup"')[0], call)
+    assert [module for module, _ in project.ran] == ["accounts"]
+
+
+def test_a_tick_runs_after_its_task_has_moved(project):
+    call = call_of(*project.start("uploads"))
+
+    run(project.start("accounts")[0], call.with_headers({**call.headers, TICK: "1"}))
+
+    assert project.ran == [("accounts", 1)]
 
 
 def test_a_task_that_is_named_after_its_module_keeps_its_short_calls(project):

@@ -1,12 +1,8 @@
 """Find the task of a call whose type and module are not those of one registered task.
 
-A call runs the worker's task that has its name, whichever module declares it. If the worker or the
-caller has several with that name, it runs the one from the call's module, and otherwise waits.
+A call runs the worker's task that has its name and is from its module, and otherwise waits. The
+module does not count if either declaration has `name=`, or for the tick of a periodic task.
 
-- If the caller declares `cleanup` in `web.jobs` and the worker only in `billing.tasks`, the call
-  runs. The worker warns once that the modules differ, unless either declaration has `name=`.
-- If the worker has it in both `billing.tasks` and `mail.tasks`, that call waits, and `status` says
-  to give one of the two tasks `name="cleanup"`.
 - A caller that has both stores its calls under the full names, with separate `unique` windows.
   `--type cleanup` selects the calls of both, if the command has `--app` or a worker has recorded
   the tasks.
@@ -51,13 +47,11 @@ def _find_by_name(namesakes: list[TaskRules], message: Message) -> TaskRules | N
     for task in namesakes:
         if task.message_type == message.type and task.module is None:
             return task  # its name= takes the calls of any module
-    if module is not None:
-        imported = [task for task in namesakes if _is_same_module(task.module, module)]
-        # A type with a module shows that the caller has several such functions.
-        if imported or _short_type(message.type) != message.type:
-            namesakes = imported
-        elif len(namesakes) == 1:
-            _warn_of_other_module(namesakes[0], module)
+    imported = [task for task in namesakes if module and _is_same_module(task.module, module)]
+    # A type with a module shows that the caller has several such functions.
+    is_short = _short_type(message.type) == message.type
+    if imported or (module is not None and not (is_short and TICK in message.headers)):
+        namesakes = imported
     elif TICK in message.headers and len(namesakes) > 1:
         namesakes = [task for task in namesakes if task.schedule is not None]
     return namesakes[0] if len(namesakes) == 1 else None
@@ -81,11 +75,11 @@ def explain_unknown(tasks: Iterable[TaskRules], message: Message) -> str:
 
 def is_declared_by(module: str, message_type: str, message: Message) -> bool:
     """Return whether another worker's handler, with this module and type, takes the message."""
-    if message_type == message.type:
-        return True
     wanted = message.headers.get(MODULE)
     if not module or wanted is None:
-        return False
+        return message_type == message.type
+    if TICK in message.headers and message_type == message.type:
+        return True
     has_name = _short_type(message_type) == _short_type(message.type)
     return has_name and _is_same_module(module, wanted)
 
@@ -104,15 +98,6 @@ def _warn_of_short_name(task: TaskRules) -> None:
         "a caller had not imported the other task with its function's name, so the calls of both "
         "can have one type and, outside Django, share their `unique` windows",
         "give one of them another name=",
-    )
-
-
-def _warn_of_other_module(task: TaskRules, module: str) -> None:
-    name = task.name.removesuffix(HOOK_SUFFIX)
-    warn_once(
-        f"task {name} in {task.module}",
-        f"it also runs the calls of {name} in {printable(module)}",
-        f'if they are one task, name="{name}" ends this warning; otherwise name them differently',
     )
 
 
