@@ -34,7 +34,7 @@ def reject(group):
     ("command", "outcome", "states"),
     [
         ("dead replay", PARKED, ["ready"]),
-        ("held release", PARKED, ["dead"]),
+        ("held release --all", PARKED, ["dead"]),
         ("retry", WAITING, ["ready"]),
         ("discard --key k", WAITING, []),
     ],
@@ -122,7 +122,7 @@ def test_a_controlled_replay_that_stops_leaves_the_other_outboxes(shop):
 def test_settings_with_a_store_change_the_others_only_on_request(shop):
     keep("acme"), keep("bolt"), keep("audit")
     discard, store = (
-        ("dead", "discard", "--yes", "--json"),
+        ("dead", "discard", "--all", "--yes", "--json"),
         {"POSTROOM_STORE": "sqlite:///audit.db"},
     )
 

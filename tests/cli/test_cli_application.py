@@ -152,3 +152,16 @@ def test_suggested_commands_name_the_application(project):
     for command in ("status", "doctor"):
         suggested = re.search(r"\(postroom (.*dead list.*?)\)", run(f"--app own_app {command}").out)
         assert "KeyError" in run(suggested[1]).out
+
+
+@pytest.mark.parametrize("definition", [EMBEDDED, RELEASED], ids=["engine", "settings"])
+def test_a_variable_that_names_another_database_is_refused(project, monkeypatch, definition):
+    cli = project(definition)
+
+    monkeypatch.setenv("POSTROOM_STORE", "sqlite:///copy.db")
+    refused = cli("--app own_app:app init")
+    monkeypatch.setenv("POSTROOM_STORE", "sqlite:///own.db?busy_timeout=2s")
+
+    assert refused.code == 2
+    assert "unset POSTROOM_STORE" in refused.err
+    assert cli("--app own_app:app init").code == 0

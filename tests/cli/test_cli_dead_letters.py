@@ -67,7 +67,7 @@ def test_replay_warns_that_a_released_head_was_overtaken(shop):
     shop.dead(1)
     shop.parcels("parcel-7")
     assert "out of order" not in shop.cli("dead", "replay", "--dry-run").err
-    shop.cli("held", "release", "--yes")
+    shop.cli("held", "release", "--all", "--yes")
     shop.cli("relay", "--until-empty")
 
     ended = shop.cli("dead", "replay", "--yes")

@@ -70,6 +70,18 @@ def test_a_dry_run_is_exact_and_changes_nothing(shop: Shop) -> None:
     assert shop.states() == {"dead": 3}
 
 
+@pytest.mark.parametrize(
+    "command", ["discard --from=tasks", "dead discard", "dead discard --key=", "held release"]
+)
+def test_an_empty_list_of_ids_changes_nothing(shop: Shop, command: str) -> None:
+    shop.dead(2)
+
+    ended = shop.cli(*command.split(), "--yes")
+
+    assert (ended.code, shop.states()) == (2, {"dead": 2})
+    assert "--all" in ended.err
+
+
 @pytest.mark.parametrize("action", ["replay", "discard"])
 def test_without_a_limit_all_are_meant(
     shop: Shop, monkeypatch: pytest.MonkeyPatch, action: str
@@ -79,7 +91,7 @@ def test_without_a_limit_all_are_meant(
 
     listed = shop.cli("dead", "list", "--limit", "2", "--json").json
     counted = shop.cli("dead", action, "--dry-run")
-    done = shop.cli("dead", action, "--yes", "--json").json
+    done = shop.cli("dead", action, *["--all"] * (action == "discard"), "--yes", "--json").json
 
     told = {"replay": "replayed", "discard": "deleted"}[action]
     assert (listed["count"], listed["total"]) == (2, 5)
@@ -303,7 +315,7 @@ def test_audit_lists_changes_the_newest_first(shop: Shop) -> None:
 def test_changes_are_written_down_with_who_made_them(shop: Shop) -> None:
     shop.dead(1)
 
-    shop.cli("dead", "discard", "--yes")
+    shop.cli("dead", "discard", "--all", "--yes")
 
     connection = sqlite3.connect(shop.path / "shop.db")
     ((actor, action, count),) = connection.execute(

@@ -136,7 +136,7 @@ def test_only_an_inbox_knows_the_id(shop):
 
 def test_a_discarded_message_is_not_found_and_the_error_says_why(shop):
     (dead,) = shop.dead(1)
-    shop.cli("dead", "discard", "--yes")
+    shop.cli("dead", "discard", "--all", "--yes")
 
     done = shop.cli("show", dead)
 
@@ -208,7 +208,7 @@ def test_before_the_migrations_everything_works_and_asks_for_init(shop):
     assert steps(shop, dead) == ["put", "dead"]
     for text in (found.err, shown.err, shop.cli("doctor").out):
         assert "run `postroom init`" in text
-    shop.cli("dead", "discard", "--yes")
+    shop.cli("dead", "discard", "--all", "--yes")
     shop.subscribe("billing", "shop.order-placed")
     checked = shop.cli("doctor", "--json").json
     assert "postroom init" in checked["warnings"][0]["cure"]

@@ -102,7 +102,7 @@ def test_keys_that_wait_for_a_consumer(shop: Shop) -> None:
     group = ("--from", "billing")
 
     listed = shop.cli("held", "list", *group, "--json").json["keys"]
-    done = shop.cli("held", "release", *group, "--yes", "--json").json
+    done = shop.cli("held", "release", *group, "--all", "--yes", "--json").json
 
     assert [each["key"] for each in listed] == ["b"]
     assert done["count"] == 1
@@ -213,7 +213,7 @@ def test_what_waits_for_a_consumer_that_is_gone_can_be_deleted(shop: Shop) -> No
     shop.keep(Kept("mail", shop.order(4)))
 
     everything = shop.cli("discard", "--yes")
-    done = shop.cli("discard", "--from", "billing", "--yes")
+    done = shop.cli("discard", "--from", "billing", "--all", "--yes")
     consumers = shop.cli("status", "--json").json["consumers"]
 
     assert everything.code == 2

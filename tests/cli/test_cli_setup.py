@@ -331,7 +331,7 @@ def test_a_locked_store_exits_with_3(shop: Shop) -> None:
     blocker = sqlite3.connect(shop.path / "shop.db", isolation_level=None)
     blocker.execute("BEGIN IMMEDIATE")
 
-    done = shop.cli("dead", "discard", "--yes")
+    done = shop.cli("dead", "discard", "--all", "--yes")
 
     blocker.close()
     assert (done.code, done.out) == (3, "")

@@ -212,6 +212,11 @@ def test_erasing_a_person(apps):
     apps.send(1)
     apps.send(2, 3, key="customer-42")
     apps.bill()
+    refused = apps.cli("--app=billing:app", "erase", "--key=customer-42", "--yes")
+    assert "nothing was erased" in refused.err
+    apps.succeed(
+        "--app=billing:app", "dead", "discard", "--from=billing", "--key=customer-42", "-y"
+    )
 
     with following(apps, "erase.md", "Erasing in every service") as run:
         run("erase")

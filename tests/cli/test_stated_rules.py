@@ -65,7 +65,7 @@ def test_a_list_has_100_messages_and_a_change_takes_all(shop):
     shop.keep(*(Kept("billing", shop.order(), Dead("broken", blocks=False)) for _ in range(105)))
 
     listed = shop.cli("dead", "list", "--from", "billing", "--json").json
-    discarded = shop.cli("dead", "discard", "--from", "billing", "--yes", "--json").json
+    discarded = shop.cli("dead", "discard", "--from", "billing", "--all", "--yes", "--json").json
 
     assert (listed["count"], listed["total"], discarded["count"]) == (100, 105, 105)
 

@@ -34,7 +34,8 @@ async def test_a_released_cancellation_lasts_until_the_replay(release, server):
             await until(lambda: handled or store.find(dead, limit=1))
         assert handled == []
 
-        replay = Operations(database.application()).replay_dead(Selection(consumer="shipping"))
+        selection = Selection(consumer="shipping", ids=[CANCELLED.id])
+        replay = Operations(database.application()).replay_dead(selection)
         await replay.apply(actor="Zoë")
         await data.consume_until(shipping)
 

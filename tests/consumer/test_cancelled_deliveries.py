@@ -40,9 +40,11 @@ async def check_runs_only_after_replay(billing, consumer, operations):
     await billing.publish(OrderPlaced("ann", 1))
     await until(lambda: ("ann", 1) in billing.effects())
     assert billing.effects() == [("ann", 1)]
-    await operations.replay_dead(Selection(consumer="billing"), consumers=[consumer]).apply(
-        actor="ann"
-    )
+    everything = Selection(consumer="billing")
+    dead = (await operations.dead_letters(everything, consumers=[consumer])).messages[0]
+    assert not (await operations.replay_dead(everything, consumers=[consumer]).preview()).count
+    by_id = Selection(consumer="billing", ids=[dead.message.id])
+    await operations.replay_dead(by_id, consumers=[consumer]).apply(actor="ann")
     await until(lambda: billing.effects() == [("ann", 1), ("ann", 0)])
 
 

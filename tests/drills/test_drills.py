@@ -107,7 +107,7 @@ DRILLS = [
             runbook("held list", shows="dead"),
             runbook("held release", KEY="a"),
             do.give_up("a", 2),
-            do.command("dead discard --route default"),
+            do.command("dead discard --route default --all"),
         ],
     ),
     Drill(
@@ -220,8 +220,9 @@ DRILLS = [
             printed("cancel"),
             by_hand("whole process exits", do.exits("run", 75)),
             by_hand("something restarts the process", do.fix, do.start("run")),
-            by_hand("wait for a replay", do.status_shows("1 dead")),
-            do.command("dead replay --from billing"),
+            by_hand("makes the message a dead letter", do.status_shows("1 dead")),
+            runbook("dead list --key", via=REPLAYING, **{"order-42": "a"}),
+            runbook("dead replay ID", via=REPLAYING, ID=MESSAGE_ID),
         ],
     ),
     Drill(

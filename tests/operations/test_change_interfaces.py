@@ -29,10 +29,10 @@ INBOX = "inbox:billing"
 METHODS = {"replay": "replay_dead", "discard": "discard_dead", "retry": "retry_waiting"}
 COMMANDS = {
     "replay": "dead replay",
-    "discard": "dead discard",
-    "release": "held release",
+    "discard": "dead discard --all",
+    "release": "held release --all",
     "retry": "retry",
-    "discard_waiting": "discard",
+    "discard_waiting": "discard --all",
 }
 IN_ADMIN = """
 from django.core.management import call_command

@@ -198,7 +198,7 @@ async def check_erasure(site):
 
     assert (outbox.has_marker(), inbox.has_marker()) == (False, False)
     assert result == preview
-    assert (result.complete, result.unsent) == (True, 6)
+    assert (result.complete, result.unsent) == (True, 8)
     assert [(row.messages, row.failures) for row in result.databases] == [(6, 1), (3, 3)]
     assert MARKER not in repr([result, site.events])
     assert await outbox.errors() == {"other": "clashes with '[erased]'"}
@@ -249,17 +249,15 @@ async def test_unsent_messages_need_a_choice_and_kept_ones_continue_unchanged(si
     await site.outbox.park()
     before = site.outbox.dump()
 
-    with pytest.raises(InvalidOperation, match="2 unsent or unhandled messages"):
+    with pytest.raises(InvalidOperation, match="3 unsent or unhandled messages"):
         await site.erase().apply(actor="ops")
     assert site.outbox.dump() == before
     result = await site.erase(unsent="keep").apply(actor="ops")
 
-    assert (result.count, result.remaining, result.complete) == (1, 2, False)
-    await site.outbox.store.sweep(site.outbox.lanes, limit=99, orphans=True)
-    assert [row.message for row in await site.outbox.read()] == [
-        message("held-1"),
-        message("held-2"),
-    ]
+    assert (result.count, result.remaining, result.complete) == (0, 3, False)
+    assert (await site.operations.replay_dead(Selection()).apply(actor="ops")).count == 1
+    rows = await site.outbox.store.find(Query(), limit=9)
+    assert [row.message for row in rows][1:] == [message("held-1"), message("held-2")]
 
 
 async def test_held_messages_are_not_freed_between_batches(site, monkeypatch):
@@ -280,10 +278,10 @@ async def test_held_messages_are_not_freed_between_batches(site, monkeypatch):
 
 
 async def test_a_message_that_is_replayed_meanwhile_is_kept_and_reported(site, monkeypatch):
-    await site.outbox.send(message("dead"), Dead(MARKER, blocks=False))
+    await site.outbox.send(message("sent"), Sent())
 
     async def replay_and_erase(*arguments, **options):
-        await site.operations.replay_dead(Selection()).apply(actor="ops")
+        await site.operations.replay_sent(Selection(ids=["sent"])).apply(actor="ops")
         return await SqlStore.erase_rows(site.outbox.store, *arguments, **options)
 
     monkeypatch.setattr(site.outbox.store, "erase_rows", replay_and_erase)
@@ -349,9 +347,10 @@ async def test_no_trace_is_left_in_the_embedded_broker(embedded, tmp_path):
         await (await anext(deliveries)).reject(reason=f"clashes with {KEY}")
         await (await anext(deliveries)).ack()
     await embedded.inbox.fail("dead")
-    preview = await embedded.erase().preview()
+    assert (await embedded.erase().preview()).remaining == 1  # the dead letter
+    preview = await embedded.erase(unsent="discard").preview()
 
-    result = await embedded.erase().apply(actor="ops")
+    result = await embedded.erase(unsent="discard").apply(actor="ops")
 
     assert [path for path in tmp_path.iterdir() if MARKER.encode() in path.read_bytes()] == []
     assert (result, result.complete, embedded.inbox.has_marker()) == (preview, True, False)
@@ -478,7 +477,7 @@ async def test_a_short_key_changes_other_texts_only_on_request(site):
         await outbox.fail(f"m{key}", f"{key} failed")
         await site.operations.release(Selection(key=key)).apply(actor="ops")
 
-    result = await site.erase("42").apply(actor="ops")
+    result = await site.erase("42", unsent="discard").apply(actor="ops")
     assert [notice.code for notice in result.warnings] == ["mentions_kept"]
     assert await outbox.errors() == {"m142": "142 failed in line 42"}
     await site.erase("42", mentions=True).apply(actor="ops")
@@ -526,7 +525,7 @@ async def test_erased_messages_are_not_replayed_repaired_or_handled_again(shop):
     await shop.consume()
     earlier_report = await shop.report()
 
-    await shop.operations.erase("a", consumers=shop.consumers).apply(actor="ops")
+    await shop.operations.erase("a", consumers=shop.consumers, unsent="discard").apply(actor="ops")
 
     assert counts(await shop.report()) == {"handled": 1}
     assert earlier_report.missing == 1

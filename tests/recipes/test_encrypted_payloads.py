@@ -171,7 +171,7 @@ def test_rehearse_fails_without_a_key_until_no_stored_message_needs_it(deploy):
     postroom("run", "--until-empty")
 
     with_dead_letter = without_old_key("rehearse")
-    postroom("dead", "discard", "--from", "clinic", "--yes")
+    postroom("dead", "discard", "--from", "clinic", "--all", "--yes")
 
     assert with_dead_letter.code == 1
     assert "UnknownKey" in with_dead_letter.out

@@ -44,11 +44,13 @@ async def test_a_cancelled_call_blocks_no_key_and_runs_after_its_replay(jobs):
         (dead,) = await rows(app, State.DEAD)
         await until(lambda: "paid" in jobs.names())
         jobs.release.set()
-        preview = await operations.replay_dead(TASKS).preview()
-        await operations.replay_dead(TASKS).apply(actor="ann")
+        bulk = await operations.replay_dead(TASKS, allow_duplicates=True).apply(actor="ann")
+        in_console = await operations.preview("replay", TASKS)
+        await operations.replay_dead(Selection(ids=[placed])).apply(actor="ann")
         await drained(app)
 
-    assert [notice.code for notice in preview.warnings] == ["was_cancelled", "out_of_order"]
+    assert (bulk.count, in_console.total) == (0, 0)
+    assert [notice.code for notice in bulk.warnings] == ["cancelled_skipped"]
     assert (result.outcome, dead.blocks) == ("cancelled", False)
     assert [name for name in jobs.names() if name != "follow-up"] == ["placed", "paid", "placed"]
 

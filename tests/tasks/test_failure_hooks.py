@@ -242,7 +242,7 @@ async def test_an_erasure_reaches_the_hook_and_its_failures(app_on_each, link):
         shop.as_in_release_0_4()
         shop.execute("update postroom_outbox set headers = replace(headers, 'task-key', 'other')")
 
-    result = await erase(shop.app)
+    result = await erase(shop.app, unsent="discard")
 
     assert result.complete
     async with shop.app:
@@ -262,7 +262,7 @@ async def test_an_erasure_asks_before_it_discards_a_waiting_hook(app):
     await run_all(app)
     await replay(app, Selection(type="postroom:tasks:ship:failed"))
 
-    with pytest.raises(InvalidOperation, match="1 unsent or unhandled"):
+    with pytest.raises(InvalidOperation, match="2 unsent or unhandled"):
         await erase(app)
     assert (await erase(app, unsent="discard")).complete
     assert await run_all(app) == []

@@ -31,8 +31,8 @@ class KeyRow(NamedTuple):
 
     @property
     def unsent(self) -> bool:
-        """Whether it is still to be published or handled."""
-        return self.unconfirmed or self.state not in {State.SENT, State.DEAD}
+        """Whether it is still to be published or handled, as a dead letter is."""
+        return self.unconfirmed or self.state is not State.SENT
 
 
 class BrokerCopy(NamedTuple):
@@ -45,7 +45,7 @@ class BrokerCopy(NamedTuple):
     outbox: str | None
     """The name of the outbox that sent it."""
     queued: bool
-    """Whether a group is still to handle it."""
+    """Whether a group is still to handle it, also as a dead letter."""
 
 
 @dataclass(frozen=True, repr=False)

@@ -8,7 +8,9 @@ from contextlib import suppress
 from dataclasses import replace
 from pathlib import Path
 from typing import Any
+from urllib.parse import parse_qsl, unquote
 
+from postroom._internal.redact import redacted
 from postroom._internal.settings_reader import decoded, suggestion
 from postroom.app import Postroom, applications, driver_url
 from postroom.app.wiring import resources_of
@@ -25,6 +27,7 @@ from postroom.outboxes.discovery import Discoverer
 from postroom.settings import DEFAULT_OUTBOX, FILE, PREFIX, Settings, check_outbox_name
 
 _LISTED = 20
+_LOCATION_OPTIONS = {"host", "port", "dbname", "database", "schema", "prefix"}
 
 
 def named_application(option: str | None, config: Path | None) -> AnyApp | None:
@@ -64,6 +67,30 @@ def application_of(consumers: Sequence[AnyConsumer]) -> AnyApp | None:
 
 
 def command_settings(app: AnyApp) -> Settings:
+    """Return the application's settings; refuse if the environment names another database."""
+    settings = _settings_of(app)
+    variables = [PREFIX + name for name in ("STORE", "CONFIG") if os.environ.get(PREFIX + name)]
+    named = Settings.load() if variables else settings
+    if not named.store_is_implicit and _location(named.store) != _location(settings.store):
+        raise InvalidUsage(
+            f"{variables[0]} names {redacted(named.store)}, but the application uses "
+            f"{redacted(settings.store)}",
+            fix=f"unset {variables[0]}; to use its database instead, leave out the application "
+            "or give it that URL",
+        )
+    return settings
+
+
+def _location(url: str) -> object:
+    """Return the part of a store's URL that says where the tables are."""
+    address, _, query = url.strip().partition("://")[2].partition("?")
+    options = {pair for pair in parse_qsl(query) if pair[0] in _LOCATION_OPTIONS}
+    if url.startswith("sqlite"):
+        return Path(unquote(address[1:])).resolve(), options
+    return unquote(address.rpartition("@")[2]), options
+
+
+def _settings_of(app: AnyApp) -> Settings:
     """Return settings that name the drivers that were passed as instances, not the defaults."""
     if isinstance(app, Outboxes):
         if app._given_discover is not None:

@@ -24,6 +24,7 @@ DeadIds = Annotated[
     list[str] | None,
     typer.Argument(help="Message ids or, with --from, positions; default: all matches."),
 ]
+All = Annotated[bool, typer.Option("--all", help="Needed for --yes without ids or a filter.")]
 Type = Annotated[str | None, typer.Option("--type", help="Only messages of this type or task.")]
 Key = Annotated[str | None, typer.Option("--key", help="Only messages of this key.")]
 RouteName = Annotated[str | None, typer.Option("--route", help="Only messages of this route.")]
@@ -109,6 +110,17 @@ def parse_selection(
         since_text=since,
         until_text=until,
     )
+
+
+def require_choice(selection: Selection, *options: object) -> None:
+    """Refuse to change all messages unless one of the options is set.
+
+    A script's empty list of ids would otherwise select them.
+    """
+    if not any((selection.ids, selection.type, selection.key, selection.since, *options)):
+        raise InvalidUsage(
+            "no messages are selected", fix="give ids, --type or --key, or pass --all"
+        )
 
 
 def parse_duration(text: str, option: str) -> timedelta:

@@ -6,12 +6,12 @@ These are the codes of a `Notice`, by subject:
 - A broker was not inspected: `broker_not_read`, `broker_not_tested`, `broker_not_listed`.
 - A search, timeline or preview is partial: `search_paused`, `search_bounded`, `not_readable`,
   `truncated`, `migrations_pending`.
-- A replay runs a message that was cancelled: `was_cancelled`.
 - A corrected message with a discarded id would be dropped: `id_stays_used`.
 - Effects may repeat: `duplicate_risk`, `handler_committed`, `follow_ups`.
 - A task's hook is discarded, is left, has changed or cannot be checked: `hook_dropped`,
   `hook_left`, `hook_changed`, `hook_unknown`, `call_gone`.
-- A replay or discard leaves out calls: `ready_skipped`, `hook_skipped`, `expired`.
+- A replay or discard leaves out calls: `ready_skipped`, `hook_skipped`, `cancelled_skipped`,
+  `expired`.
 - A key may lose its order: `out_of_order`, `overtakes_dead`, `overtakes_sensitive`,
   `replay_unlocked`, `unordered_mode`.
 - A selection matched less or more than expected: `unknown_route`, `numbered_keys`,

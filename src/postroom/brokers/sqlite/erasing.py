@@ -24,7 +24,7 @@ _IS_QUEUED = """
 _COPIES = f"""
 SELECT position, NULL, {_IS_QUEUED}, {COLUMNS} FROM message WHERE {_MAY_HAVE_KEY}
 UNION ALL
-SELECT position, grp, 0, {COLUMNS} FROM dead_letter WHERE {_MAY_HAVE_KEY}
+SELECT position, grp, 1, {COLUMNS} FROM dead_letter WHERE {_MAY_HAVE_KEY}
 """
 
 _ERROR_COLUMNS = {"dead_letter": "reason", "delivery": "last_error"}

@@ -15,6 +15,7 @@ from postroom.cli.dialog import Dialog
 from postroom.cli.exit_codes import CommandFailed, Exit, InvalidUsage, exit_code_for, suggesting
 from postroom.cli.filters import (
     NAME_CONSUMER,
+    All,
     Causes,
     ChangeLimit,
     DeadIds,
@@ -27,6 +28,7 @@ from postroom.cli.filters import (
     parse_duration,
     parse_rate,
     parse_selection,
+    require_choice,
 )
 from postroom.cli.output import (
     echo,
@@ -354,6 +356,7 @@ def discard(  # noqa: PLR0913 - its parameters are its options
     causes: Causes = None,
     paths: NamedConsumers = None,
     limit: ChangeLimit = None,
+    everything: All = False,
     dry_run: DryRun = False,
     yes: Yes = False,
     as_json: Json = False,
@@ -362,6 +365,7 @@ def discard(  # noqa: PLR0913 - its parameters are its options
     selection = parse_selection(
         ids, consumer=group, type_name=type_name, key=key, route=route, since=since
     )
+    require_choice(selection, causes, limit, everything, dry_run, not yes)
     dialog = Dialog(
         action="discard",
         noun="dead message",

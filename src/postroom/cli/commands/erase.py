@@ -32,7 +32,7 @@ from postroom.outboxes.member import unnamed_member
 
 app = typer.Typer()
 
-_CHOOSE = "wait for the delivery, or pass --unsent discard or --unsent keep"
+_CHOOSE = "replay dead ones and wait for the delivery, or pass --unsent discard or --unsent keep"
 _NO_MATCH = (
     "note: no record has this key; unless it was erased or pruned before, check its spelling, "
     "and that this is the producer's application"
@@ -63,7 +63,7 @@ def erase(
     key: Annotated[str, typer.Option("--key", help="The ordering key to erase.")],
     choice: Annotated[
         _Choice | None,
-        typer.Option("--unsent", help="What to do with unsent and unhandled messages."),
+        typer.Option("--unsent", help="What to do with unsent, unhandled and dead messages."),
     ] = None,
     mentions: Annotated[
         bool | None,

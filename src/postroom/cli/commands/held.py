@@ -9,6 +9,7 @@ from postroom.cli.dialog import Dialog
 from postroom.cli.exit_codes import suggesting
 from postroom.cli.filters import (
     NAME_CONSUMER,
+    All,
     ChangeLimit,
     Ids,
     Key,
@@ -17,6 +18,7 @@ from postroom.cli.filters import (
     RouteName,
     Type,
     parse_selection,
+    require_choice,
 )
 from postroom.cli.output import echo, eprint, format_time, print_json, print_table
 from postroom.cli.runtime import DryRun, Json, Yes, examples
@@ -114,6 +116,7 @@ def release(  # noqa: PLR0913 - its parameters are its options
     route: RouteName = None,
     paths: NamedConsumers = None,
     limit: ChangeLimit = None,
+    everything: All = False,
     dry_run: DryRun = False,
     yes: Yes = False,
     as_json: Json = False,
@@ -124,6 +127,7 @@ def release(  # noqa: PLR0913 - its parameters are its options
     A message that waits for a retry is not parked, and its key needs no release.
     """
     selection = parse_selection(ids, consumer=group, type_name=type_name, key=key, route=route)
+    require_choice(selection, limit, everything, dry_run, not yes)
     dialog = Dialog(
         action="release",
         noun="key",

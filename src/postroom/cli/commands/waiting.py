@@ -7,6 +7,7 @@ import typer
 from postroom.cli.dialog import Dialog
 from postroom.cli.exit_codes import InvalidUsage, suggesting
 from postroom.cli.filters import (
+    All,
     ChangeLimit,
     Ids,
     Key,
@@ -14,6 +15,7 @@ from postroom.cli.filters import (
     RouteName,
     Type,
     parse_selection,
+    require_choice,
 )
 from postroom.cli.runtime import DryRun, Json, Yes, examples
 from postroom.errors import MessageNotFound, OperationError
@@ -86,6 +88,7 @@ def discard(  # noqa: PLR0913 - its parameters are its options
     route: RouteName = None,
     paths: NamedConsumers = None,
     limit: ChangeLimit = None,
+    everything: All = False,
     dry_run: DryRun = False,
     yes: Yes = False,
     as_json: Json = False,
@@ -99,6 +102,7 @@ def discard(  # noqa: PLR0913 - its parameters are its options
         raise InvalidUsage(
             "no messages are selected", fix="give ids, --from, --type, --key or --route"
         )
+    require_choice(selection, limit, everything, dry_run, not yes)
     dialog = Dialog(
         action="discard",
         noun="waiting message",

@@ -354,7 +354,7 @@ class _ErasureSteps:
             if discards and row.state is State.READY:
                 self.sources.warn("in_flight", _IN_FLIGHT)
         # The states exclude a row that was replayed since it was read.
-        states = () if self.discardable else (State.SENT, State.DEAD)
+        states = () if self.discardable else (State.SENT,)
         for (route, key), ids in by_route.items():
             # Newest first: deleting a head would free the rows that are held behind it.
             for start in range(0, len(ids), _BATCH):
@@ -404,7 +404,7 @@ class _ErasureSteps:
             discards = copy.id in self.discardable
             if discards or not copy.queued:
                 by_outbox[copy.outbox].append(copy)
-            if discards and copy.queued:
+            if discards and copy.queued and copy.dead_in is None:
                 self.sources.warn("in_flight", _IN_FLIGHT)
         for outbox, copies in by_outbox.items():
             for start in range(0, len(copies), _BATCH):
@@ -465,9 +465,7 @@ class _ErasureSteps:
                 "stopped", "an erasure needs all its databases; repeat it when they are up"
             )
         elif remaining:
-            text = (
-                f"this leaves {counted(remaining, 'message')} of the key, unsent, unhandled or new"
-            )
+            text = f"this leaves {counted(remaining, 'message')} of the key, unhandled or new"
             sources.warn("messages_left", text)
         if self._kept_mentions:
             texts = counted(self._kept_mentions, "other text")

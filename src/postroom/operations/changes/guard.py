@@ -7,7 +7,6 @@ from typing import NamedTuple
 
 from postroom import ids
 from postroom._internal.clock import span
-from postroom.abilities.reserved_rows import CANCELLED_BY
 from postroom.connections.commit_guard import ENDED_BY_HANDLER
 from postroom.consumer import Consumer
 from postroom.errors import DuplicateRisk, InvalidOperation
@@ -192,12 +191,6 @@ def replay_warnings(
 ) -> Iterator[Notice]:
     """Warn if a replay may repeat a handler's own commit, or break the order of a key."""
     yield from hook_warnings(refs)
-    if cancelled := [ref for ref in refs if ref.error.startswith(CANCELLED_BY)]:
-        message = (
-            f"the replay runs {counted(len(cancelled), 'cancelled message')} (first: "
-            f"{cancelled[0].id[:100]}, {cancelled[0].error[:100]}); discard any that must not run"
-        )
-        yield Notice(code="was_cancelled", message=message)
     if committed := [ref.id for ref in refs if ENDED_BY_HANDLER in ref.error]:
         message = (
             f"{ENDED_BY_HANDLER} for {counted(len(committed), 'message')} (first: "

@@ -5,6 +5,7 @@ from dataclasses import replace
 from datetime import UTC, datetime
 from typing import NamedTuple
 
+from postroom.abilities.reserved_rows import CANCELLED_BY
 from postroom.app.wiring import resources_of
 from postroom.broker import Keeper
 from postroom.errors import InvalidOperation
@@ -72,13 +73,21 @@ async def select(
     scan.require_causes(seen)
     if action == "replay":
         matched = {(ref.route, ref.id) for ref in (*refs, *others)}
-        refs = await replayable(scan.sources, refs)
-        if not (allow_duplicates or scan.scope.picks or scan.scope.selection.ids):
+        has_ids = scan.scope.picks or scan.scope.selection.ids
+        refs = await replayable(scan.sources, refs if has_ids else _not_cancelled(scan, refs))
+        if not (allow_duplicates or has_ids):
             refs = without_hook_risks(scan.sources, refs)
         others |= await _filtered_out(scan, refs, matched)
     if dead:
         return Selected(in_key_order(refs), len(refs), others)
     return Selected(sorted(refs, key=lambda ref: (ref.since, ref.index)), scan.total, others)
+
+
+def _not_cancelled(scan: MessageScan, refs: Sequence[MessageRef]) -> list[MessageRef]:
+    if ids := [ref.id for ref in refs if ref.error.startswith(CANCELLED_BY)]:
+        text = f"left out {counted(len(ids), 'cancelled message')} (first: {ids[0][:100]})"
+        scan.sources.warn("cancelled_skipped", f"{text}; to run one after all, replay it by its id")
+    return [ref for ref in refs if not ref.error.startswith(CANCELLED_BY)]
 
 
 async def _filtered_out(

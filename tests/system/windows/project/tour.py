@@ -55,8 +55,8 @@ for line in (
     "held list",
     "held release --key Łódź --yes",
     "retry --from billing --yes",
-    "discard --from billing --yes",
-    "dead discard --from billing --yes",
+    "discard --from billing --all --yes",
+    "dead discard --from billing --all --yes",
     "rehearse --ignore *",  # must not become the names of files
     "reconcile --since 1h",
     "replay --since 1h --yes",
@@ -66,7 +66,7 @@ for line in (
     "prune --sent-older-than 0s --archive archive",
     "replay --since 1h --archive archive --yes",
     "run --until-empty --timeout 3m",
-    "erase --key Łódź --yes",
+    "erase --key Łódź --unsent discard --yes",
     "--help",
 ):
     postroom(line)
