@@ -21,7 +21,6 @@ from postroom.consumer import Consumer
 from postroom.consumer.options import Begin
 from postroom.message import Message
 from postroom.settings import Retention, Settings
-from postroom.store import inbox_route
 from postroom.stores.memory import MemoryStore
 from postroom.stores.sqlite import SqliteStore
 from postroom.testing.clock import ManualClock
@@ -54,60 +53,6 @@ def handle(store: MemoryStore, consumer: str, message_id: str) -> None:
         transaction.run(store.mark(consumer, message_id))
 
 
-async def keep_alive(store: MemoryStore, consumer: str) -> None:
-    """Let a process work off the inbox of that consumer."""
-    await store.lease(
-        f"relay of {consumer}", routes={inbox_route(consumer): True}, lease=DAY, renewal=DAY / 3
-    )
-
-
-async def test_a_new_name_beside_a_silent_one_is_probably_a_renamed_consumer(
-    store: MemoryStore, clock: ManualClock
-) -> None:
-    handle(store, "billing", "1")
-    handle(store, "shipping", "1")
-    await keep_alive(store, "shipping")
-    clock.advance(60)
-
-    assert await consumer_checks.is_new(store, "invoicing")
-    found = await consumer_checks.predecessors(store, "invoicing")
-
-    assert found is not None
-    assert found.about == "consumer invoicing"
-    assert "these consumers are inactive: billing (since 1m);" in found.problem
-    assert "shipping" not in found.problem
-
-
-async def test_who_is_known_or_alone_or_beside_the_living_is_no_surprise(
-    store: MemoryStore, clock: ManualClock
-) -> None:
-    assert not await consumer_checks.is_new(store, "billing")
-    handle(store, "billing", "1")
-    assert not await consumer_checks.is_new(store, "billing")
-    clock.advance(60)
-    await keep_alive(store, "billing")
-
-    assert await consumer_checks.predecessors(store, "invoicing") is None
-
-
-async def test_a_rename_is_found_afterwards_too(store: MemoryStore, clock: ManualClock) -> None:
-    for consumer in ("once", "audit", "billing"):
-        handle(store, consumer, "1")
-    clock.advance(7200)
-    for consumer in ("audit", "billing"):
-        handle(store, consumer, "2")
-    clock.advance(300)
-    handle(store, "invoicing", "1")
-    clock.advance(7200)
-    for consumer in ("later", "invoicing", "audit"):
-        handle(store, consumer, "3")
-
-    found = list(consumer_checks.successors(await store.inboxes(window=DAY), await store.now()))
-
-    assert [one.about for one in found] == ["consumer invoicing"]
-    assert found[0].problem.startswith("it started 5m after billing became inactive")
-
-
 async def test_a_broker_that_remembers_longer_than_the_inbox_is_told_with_the_numbers() -> None:
     found = await broker_checks.broker_retention("default", Log(), ["t"], Retention())
 
@@ -126,18 +71,14 @@ async def test_a_broker_that_remembers_longer_than_the_inbox_is_told_with_the_nu
     )
 
 
-async def test_a_consumer_warns_when_it_starts(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Once each, and it works all the same."""
-    monkeypatch.setattr("postroom.checks.consumer.SETTLED", timedelta(milliseconds=50))
+async def test_a_consumer_warns_when_it_starts() -> None:
     store, stop = MemoryStore(), asyncio.Event()
-    handle(store, "billing", "1")
     warned: list[events.Warned] = []
 
     def note(event: events.Event) -> None:
         if isinstance(event, events.Warned):
             warned.append(event)
-            if len(warned) == 2:
-                stop.set()
+            stop.set()
 
     settings = Settings(store="memory:", broker="memory:")
     postroom = Postroom(settings, store=store, broker=Log(), observers=[note])
@@ -148,7 +89,7 @@ async def test_a_consumer_warns_when_it_starts(monkeypatch: pytest.MonkeyPatch) 
     async with postroom, asyncio.timeout(20):
         await postroom.run_consumer(consumer, stop)
 
-    assert [one.about for one in warned] == ["broker default", "consumer invoicing"]
+    assert [one.about for one in warned] == ["broker default"]
 
 
 async def test_a_consumer_without_a_broker_is_well() -> None:

@@ -48,24 +48,19 @@ def test_a_healthy_shop_has_nothing_to_worry_about(shop: Shop) -> None:
     ]
 
 
-def test_a_renamed_consumer_and_an_old_dead_letter_are_found(shop: Shop) -> None:
-    remember(shop, "billing", 50, 20)
-    remember(shop, "invoicing", 19.5, 1)
+def test_an_old_dead_letter_is_found(shop: Shop) -> None:
     old = int((datetime.now(UTC) - timedelta(days=40)).timestamp() * 1000)
     shop.reject("shipping", Message(type="t", payload=b"", id=f"{old:012x}70008000000000000000"))
 
     done, text = shop.cli("doctor", "--json"), shop.cli("doctor").out
 
     assert done.code == 1
-    renamed, letter, dead = done.json["findings"]
-    assert renamed["about"] == "consumer invoicing"
-    assert renamed["problem"].startswith("it started 30m after billing became inactive")
-    assert renamed["cure"].startswith("name it billing again")
+    letter, dead = done.json["findings"]
     assert letter["about"] == "group shipping"
     assert "its oldest dead letter is 40d old" in letter["problem"]
     assert dead["problem"].startswith("group shipping: 1 dead letter")
-    assert "! consumer invoicing: it started" in text
-    assert "  -> name it billing again" in text
+    assert "! group shipping: its oldest dead letter" in text
+    assert "  -> inspect it before a replay" in text
 
 
 def test_what_lies_in_the_table_for_too_long_is_found(shop: Shop) -> None:
@@ -143,14 +138,15 @@ def test_a_disk_with_next_to_nothing_left_is_found(
 
 
 def test_a_broker_that_is_away_does_not_hide_the_rest(shop: Shop) -> None:
-    remember(shop, "billing", 50, 20)
-    remember(shop, "invoicing", 19.5, 1)
+    with closing(sqlite3.connect(shop.path / "shop.db")) as connection:
+        indexes = "select name from sqlite_master where type = 'index' and sql is not null"
+        connection.execute(f"drop index {connection.execute(indexes).fetchall()[0][0]}")
 
     done = shop.cli("doctor", "--json", POSTROOM_BROKER="sqlite:////no/such/directory/b.db")
 
     assert done.code == 1
-    renamed, away = done.json["findings"]
-    assert (renamed["about"], away["about"]) == ("consumer invoicing", "broker default")
+    index, away = done.json["findings"]
+    assert (index["about"], away["about"]) == ("store", "broker default")
     assert "set POSTROOM_BROKER if another is meant" in away["cure"]
 
 

@@ -1,11 +1,11 @@
-"""Checks of a consumer: its name, its subscription and its transactions."""
+"""Checks of a consumer: its subscription and its transactions."""
 
 import asyncio
 import sys
-from collections.abc import AsyncIterator, Collection, Iterator, Sequence
+from collections.abc import AsyncIterator, Collection
 from contextlib import closing, suppress
 from dataclasses import replace
-from datetime import datetime, timedelta
+from datetime import timedelta
 
 from postroom._internal.clock import span
 from postroom._observers import Observers
@@ -29,91 +29,11 @@ from postroom.diagnostics import SubscriptionChecker
 from postroom.errors import NoTransaction, PostroomError, StoreError, StoreUnavailable
 from postroom.events import Committed, Event
 from postroom.settings import Retention
-from postroom.store import InboxStatus, Store, inbox_route
+from postroom.store import Store, inbox_route
 
 SETTLED = timedelta(seconds=30)
-"""The time in which a process's consumers start and the ones that it replaces exit."""
-_RENAME_WINDOW = timedelta(hours=1)
-"""A consumer that starts within this time after another went idle may be the same one, renamed."""
-_NEW_FOR = timedelta(days=7)
-"""How long after its first message a consumer counts as new."""
+"""How long an inbox row counts as recent."""
 _FIX_DISK = "free space on the disk of the database of its `begin`"
-
-
-async def is_new(store: Store, consumer: str) -> bool:
-    """Return whether this consumer has no inbox rows while other consumers do."""
-    known = {one.consumer for one in await store.inboxes(window=SETTLED)}
-    return bool(known) and consumer not in known
-
-
-async def predecessors(store: Store, consumer: str) -> Finding | None:
-    """Report inactive consumers that a new consumer may have been renamed from."""
-    now = await store.now()
-    found = await store.inboxes(window=SETTLED)
-    inactive = [
-        f"{one.consumer} (since {span(now - one.last_at)})"
-        for one in found
-        if one.consumer != consumer and not one.alive and now - one.last_at >= SETTLED
-    ]
-    return _new_name(consumer, inactive) if inactive else None
-
-
-def successors(inboxes: Sequence[InboxStatus], now: datetime) -> Iterator[Finding]:
-    """Yield the consumers that started when another stopped, and have been active since.
-
-    A consumer that was active only briefly, as in development, does not count as a predecessor.
-    """
-    for old in inboxes:
-        if old.alive or min(now - old.last_at, old.last_at - old.first_at) < _RENAME_WINDOW:
-            continue
-        for new in inboxes:
-            gap = new.first_at - old.last_at
-            if timedelta(0) <= gap < _RENAME_WINDOW <= new.last_at - old.last_at:
-                yield Finding(
-                    about=f"consumer {new.consumer}",
-                    problem=f"it started {span(gap)} after {old.consumer} became inactive; if it "
-                    f"was renamed, messages that {old.consumer} handled take effect again when "
-                    "they are redelivered",
-                    fix=f"name it {old.consumer} again, or run `postroom move {old.consumer} "
-                    f"{new.consumer}`; if it is a different consumer, run `postroom retire "
-                    f"{old.consumer}`",
-                )
-
-
-def possible_renames(
-    inboxes: Sequence[InboxStatus], named: Collection[str], now: datetime
-) -> Iterator[Finding]:
-    """Yield a warning for each new consumer whose inbox begins after another's has ended.
-
-    Unlike `successors`, it needs no history, so it can warn before a renamed consumer first runs.
-    `named` are the consumers that the application is known to have in this database.
-    """
-    reported = {finding.about for finding in successors(inboxes, now)}
-    started = dict.fromkeys(named, now) | {inbox.consumer: inbox.first_at for inbox in inboxes}
-    current = {*named, *(inbox.consumer for inbox in inboxes if inbox.alive)}
-    for name, first_at in started.items():
-        if f"consumer {name}" in reported or now - first_at > _NEW_FOR:
-            continue
-        inactive = [
-            old.consumer
-            for old in inboxes
-            if old.consumer not in {name, *current}
-            and old.last_at <= first_at
-            and (name in current or now - old.last_at >= SETTLED)
-        ]
-        if inactive:
-            yield _new_name(name, inactive)
-
-
-def _new_name(consumer: str, inactive: Sequence[str]) -> Finding:
-    return Finding(
-        severity="warning",
-        about=f"consumer {consumer}",
-        problem=f"its name is new, and these consumers are inactive: {', '.join(inactive)}; if it "
-        "was renamed, redelivered messages take effect a second time",
-        fix=f"restore the old name, or run `postroom move OLD {consumer}`; if it is a different "
-        "consumer, ignore this",
-    )
 
 
 def partly_patched() -> Finding | None:
@@ -238,18 +158,10 @@ async def mismatch_after_commit(consumer: Consumer, effect: FirstEffect) -> Asyn
 async def at_start(
     consumer: Consumer, broker: Broker | None, retention: Retention
 ) -> AsyncIterator[Finding]:
-    """Yield the findings about a consumer that has just started.
-
-    The check for a renamed consumer runs only after `SETTLED` has elapsed.
-    """
+    """Yield the findings about a consumer that has just started."""
     store = consumer.store
-    new = isinstance(store, Store) and await is_new(store, consumer.name)
     route, name = inbox_route(consumer.name), consumer.broker or ""
     if isinstance(store, Store) and (old := await old_dead(store, retention, route)):
         yield old
     if broker and (short := await broker_retention(name, broker, consumer.topics, retention)):
         yield short
-    if new and isinstance(store, Store):
-        await asyncio.sleep(SETTLED.total_seconds())
-        if (found := await predecessors(store, consumer.name)) is not None:
-            yield found

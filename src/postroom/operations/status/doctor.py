@@ -360,13 +360,10 @@ class Checker:
             connector = await store_checks.replication_status(store, postroom.routes)
             yield store_checks.replication(connector)
         yield await store_checks.unmigrated(name, store)
-        now, inboxes = await store.now(), await store.inboxes(window=consumer_checks.SETTLED)
+        inboxes = await store.inboxes(window=consumer_checks.SETTLED)
         if consumers or inboxes:
             yield await store_checks.worker_grants(name, store)
         introduce(postroom, (inbox.consumer for inbox in inboxes))
-        named = [consumer.name for consumer in consumers if consumer.name in self._sources.homes]
-        self._findings += consumer_checks.successors(inboxes, now)
-        self._findings += consumer_checks.possible_renames(inboxes, named, now)
         for consumer in consumers if self._probe else ():
             mismatch = await consumer_checks.database_mismatch(consumer)
             yield mismatch or await consumer_checks.missing_commit(consumer)
