@@ -213,7 +213,7 @@ DRILLS = [
         "PostroomHandlerSlow",
         "handler hangs",
         setup=Setup(database="postgresql", settings={"health.max_queue_age": "5s"}),
-        incident=[do.fault("hang", "a"), do.put()],
+        incident=[do.fault("hang", "a"), do.put(rounds=1)],
         codes=["handler_slow"],
         finding="consumer billing: a handler has been running for",
         remedy=[
