@@ -433,7 +433,7 @@ async def test_a_call_without_a_transaction_cannot_test_its_unique_put(app):
     assert "does not know yet whether it is a duplicate" in dead.error
 
 
-async def test_the_dropped_puts_of_a_failed_call_are_reported(app, caplog):
+async def test_a_failed_call_puts_nothing(app):
     @app.task(transaction=False, retry=TWICE)
     def import_pages(context):
         import_pages.defer(context)
@@ -441,9 +441,9 @@ async def test_the_dropped_puts_of_a_failed_call_are_reported(app, caplog):
 
     with app.begin() as session:
         import_pages.defer(session)
-    await run_all(app)
+    rows = await run_all(app)
 
-    assert caplog.text.count("put through its context was dropped") == 1
+    assert [row.state for row in rows] == [State.DEAD]
 
 
 def test_a_deferred_run_gets_its_time_in_the_schedules_zone(app):

@@ -240,7 +240,7 @@ def test_a_scoped_session_is_removed_or_only_collected(app, engine, expect, endi
         (sessions.remove if ending == "remove" else sessions.registry.clear)()
 
 
-async def test_async_sessions_and_connections(async_engine, expect):
+async def test_async_sessions(async_engine, expect):
     sessions = async_scoped_session(async_sessionmaker(async_engine), asyncio.current_task)
     app = Postroom.from_engine(sessions, broker="memory:")
 
@@ -255,20 +255,13 @@ async def test_async_sessions_and_connections(async_engine, expect):
         await sessions.commit()
         lines.append(here(app.put(sessions, PLACED)))
         await sessions.remove()
-    with expect(app, raises=False) as lines:
-        async with async_engine.connect() as connection:
-            await connection.execute(READ)
-            await connection.commit()
-            await connection.execute(READ)
-            lines.append(here(await app.put(connection, PLACED)))
 
 
-@pytest.mark.parametrize("opening", ["session", "connection"])
 @pytest.mark.parametrize("ending", ["commit", "rollback", "close", "raise"])
-def test_only_a_plain_close_is_reported(app, engine, expect, opening, ending):
-    opened = Session(engine) if opening == "session" else engine.connect()
+def test_only_a_plain_close_is_reported(app, engine, expect, ending):
+    opened = Session(engine)
 
-    with expect(app, raises=opening == "session") as lines, suppress(Changed), opened:
+    with expect(app) as lines, suppress(Changed), opened:
         opened.execute(READ)
         opened.commit()
         opened.execute(READ)
@@ -279,11 +272,10 @@ def test_only_a_plain_close_is_reported(app, engine, expect, opening, ending):
         getattr(opened, ending)()
 
 
-@pytest.mark.parametrize("opening", ["session", "connection"])
 @pytest.mark.parametrize("closing", ["async with", "finally"])
-async def test_an_exception_in_async_code_is_silent(async_engine, expect, opening, closing):
+async def test_an_exception_in_async_code_is_silent(async_engine, expect, closing):
     app = Postroom.from_engine(async_engine, broker="memory:")
-    opened = AsyncSession(async_engine) if opening == "session" else async_engine.connect()
+    opened = AsyncSession(async_engine)
 
     async def put_late():
         await opened.execute(READ)
@@ -296,8 +288,6 @@ async def test_an_exception_in_async_code_is_silent(async_engine, expect, openin
             async with opened:
                 await put_late()
                 raise Changed
-        if opening == "connection":
-            await opened.start()
         try:
             await put_late()
             raise Changed

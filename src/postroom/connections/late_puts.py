@@ -1,16 +1,15 @@
-"""Report a put that follows the last commit of a SQLAlchemy session or connection.
+"""Report a put that follows the last commit of a SQLAlchemy session.
 
 Such a put cannot be refused, because another commit may follow. The session's `close` raises,
 unless a commit or a rollback came first, an exception causes the close, or the session has other
-writes. A collected session only logs it, as does a connection, whose other writes are unknown.
+writes. A collected session only logs it.
 
 Raw SQL counts as a write if it returns no rows and has a row count above zero. The end of a view of
 an application with `FlaskPostroom` by an exception counts as such a close, and so does a test's
 teardown: a test that owns the session may call code that leaves the commit to its caller.
 
 Commits are seen only if the application or outbox was created after `sqlalchemy.orm` was imported,
-or by `from_engine` or `from_url`. Without those two, the commits of an engine's connections are
-missed until the first put on one of them.
+or by `from_engine` or `from_url`.
 """
 
 import asyncio
@@ -24,9 +23,9 @@ from functools import partial
 from itertools import dropwhile, takewhile
 from types import FrameType
 from typing import Any, NamedTuple
-from weakref import WeakKeyDictionary, ref
+from weakref import ref
 
-from sqlalchemy import Connection, Engine, event
+from sqlalchemy import Connection, event
 from sqlalchemy.orm import Session, SessionTransaction
 from sqlalchemy.util.concurrency import await_only, in_greenlet
 
@@ -49,8 +48,6 @@ _USER = "_postroom_user"
 _IN_SAVEPOINTS = "postroom.late_puts"
 """The key in `Session.info` of the innermost `SavepointPuts`."""
 _UNITTEST_TEARDOWN = {"tearDown", "asyncTearDown", "doCleanups"}
-_committed = WeakKeyDictionary[object, "ref[_Watch] | None"]()
-"""The pool's checkouts that have committed, each with the watch of its connection."""
 
 
 @dataclass(slots=True)
@@ -62,19 +59,17 @@ class LastCommit:
 
 
 class LatePut(NamedTuple):
-    """A put into a session or connection that has committed before."""
+    """A put into a session that has committed before."""
 
-    kind: str
     line: str
     types: frozenset[str]
 
     def describe(self) -> str:
         """Return the cause and the fix."""
-        other_fix = f". {SERVICE_COMMITS}" if self.kind == "session" else ""
         return (
             f"the put at {self.line} came after the commit, and is not sent "
-            f"({', '.join(sorted(self.types))}). Call put() or defer() before {self.kind}.commit()"
-            f"; to drop a put on purpose, call {self.kind}.rollback(){other_fix}"
+            f"({', '.join(sorted(self.types))}). Call put() or defer() before session.commit(); to "
+            f"drop a put on purpose, call session.rollback(). {SERVICE_COMMITS}"
         )
 
 
@@ -124,7 +119,7 @@ class _Call(NamedTuple):
 
 
 class _Watch:
-    """The late puts of one session or connection that wait for a commit."""
+    """The late puts of one session that wait for a commit."""
 
     def __init__(self) -> None:
         self.calls: dict[LatePut, _Call] = {}
@@ -174,9 +169,8 @@ def note_write(connection: object, messages: Iterable[Message]) -> None:
         return
     target = sync_target(connection)
     if isinstance(target, Connection):
-        watch_commits(target.engine)
         target = getattr(target, _SESSION)() if hasattr(target, _SESSION) else target
-    if not isinstance(target, Session | Connection) or not _has_committed(target):
+    if not isinstance(target, Session) or not hasattr(target, _COMMIT):
         return
     # A session writes what `note_put` has seen.
     if not any(
@@ -195,58 +189,25 @@ def note_failure(session: object) -> None:
     _forget(sync_target(session))
 
 
-def watch_commits(engine: Engine) -> None:
-    """Note the commits of its connections; a `commit` listener would slow down each statement."""
-    dialect: Any = engine.dialect
-    if "do_commit" not in vars(dialect):
-        dialect.do_commit = partial(_commit, dialect)
-
-
-def _commit(dialect: Any, dbapi_connection: Any) -> None:
-    try:
-        reference = _committed.setdefault(dbapi_connection, None)
-    except TypeError:  # a caller may pass the driver's own connection
-        reference = None
-    if reference is not None and (watch := reference()) is not None:
-        watch.forget()
-    type(dialect).do_commit(dialect, dbapi_connection)
-
-
-def _has_committed(target: Session | Connection) -> bool:
-    if isinstance(target, Connection):
-        return target.connection in _committed
-    return hasattr(target, _COMMIT)
-
-
-def _add(target: Session | Connection, messages: Iterable[Message]) -> None:
-    if isinstance(target, Session) and (target.new or target.deleted or target.dirty):
-        _on_change(target)
+def _add(session: Session, messages: Iterable[Message]) -> None:
+    if session.new or session.deleted or session.dirty:
+        _on_change(session)
         return
     in_task = takewhile(lambda frame: _module(frame) != "asyncio.events", _stack())
     caller = next(dropwhile(_is_ours, in_task), None)
     line = "an unknown line"  # a coroutine that was given to a task, as by `gather`, has no caller
     if caller is not None:
         line = f"{caller.f_code.co_filename}:{caller.f_lineno}"
-    watch: _Watch | None = getattr(target, _WATCH, None)
+    watch: _Watch | None = getattr(session, _WATCH, None)
     if watch is None:
         watch = _Watch()
-        setattr(target, _WATCH, watch)
-        if isinstance(target, Connection):
-            event.listen(target, "rollback", _on_connection_rollback)
-            event.listen(target, "rollback_savepoint", _forget)
-        else:
-            vars(target)["close"] = partial(_close, ref(target))
-    if isinstance(target, Connection):
-        _committed[target.connection], savepoint = ref(watch), None
-    else:
-        savepoint = target.get_nested_transaction()
-    kind = "connection" if isinstance(target, Connection) else "session"
-    put = LatePut(kind, line, frozenset(message.type for message in messages))
-    task = None
+        vars(session).update({_WATCH: watch, "close": partial(_close, ref(session))})
+    put = LatePut(line, frozenset(message.type for message in messages))
+    task, savepoint = None, session.get_nested_transaction()
     with suppress(RuntimeError):  # no event loop
         task = asyncio.current_task()
     watch.calls[put] = _Call(None if task is None else ref(task), savepoint, sys.exception())
-    puts = target.info.get(_IN_SAVEPOINTS) if isinstance(target, Session) else None
+    puts = session.info.get(_IN_SAVEPOINTS)
     if puts is not None and puts.has_committed and savepoint is None:
         puts.waiting.add(put)
 
@@ -327,16 +288,9 @@ def _exception_in_exit(task: asyncio.Task[Any] | None) -> BaseException | None:
 # Listeners
 
 
-def _forget(target: Session | Connection, *_: object) -> None:
-    if (watch := getattr(target, _WATCH, None)) is not None:
+def _forget(session: Session) -> None:
+    if (watch := getattr(session, _WATCH, None)) is not None:
         watch.forget()
-
-
-def _on_connection_rollback(connection: Connection) -> None:
-    # SQLAlchemy has no event that tells `close()` from `rollback()`.
-    if any(frame.f_code is Connection.close.__code__ for frame in _stack()):
-        getattr(connection, _WATCH).close()
-    _forget(connection)
 
 
 @event.listens_for(Session, "after_begin")

@@ -22,8 +22,8 @@ from sqlalchemy.ext.asyncio import (
 from sqlalchemy.orm import Session, scoped_session, sessionmaker
 from sqlalchemy.util import greenlet_spawn
 
+from postroom.connections import late_puts  # noqa: F401 - its listeners must see the first commit
 from postroom.connections.call_scope import CallSessions
-from postroom.connections.late_puts import watch_commits
 from postroom.connections.sqlalchemy import begin_immediately
 from postroom.errors import SettingsError
 from postroom.process.forks import after_fork, notice_fork
@@ -78,7 +78,6 @@ class Database:
         self._async_engine = engine if isinstance(engine, AsyncEngine) else None
         self.engine: Engine = engine.sync_engine if isinstance(engine, AsyncEngine) else engine
         given_engines.add(self.engine)
-        watch_commits(self.engine)
         if isinstance(self.engine.pool, QueuePool):  # not an in-memory database
             _renew_pool_after_fork(self.engine)
 

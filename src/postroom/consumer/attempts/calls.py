@@ -26,7 +26,6 @@ from typing import Any, cast
 
 from postroom import events
 from postroom._internal.cache import BoundedCache
-from postroom._internal.logs import warn_once
 from postroom._printable import printable
 from postroom.abilities.store_extensions import CallGroups
 from postroom.abilities.workers import RecordsWorkers
@@ -73,8 +72,6 @@ _MAX_WITHOUT_SLOT = 32
 _POOL_THREAD_WAIT = 300.0
 """Seconds to wait for a failed coroutine's pool threads; one may be meant to run forever."""
 _UNKNOWN_COMMIT = "it is unknown whether the last call was recorded"
-_PUTS_DROPPED = "an attempt has failed, so what it had put through its context was dropped"
-_PUTS_FIX = "if the handler commits by itself, put or defer on that session instead"
 _THREAD_FIX = (
     "give its client a timeout, call context.raise_if_cancelled() between its steps, or set "
     "`time_limit`"
@@ -371,7 +368,6 @@ class Calls:
                 clear_locals(raised)  # a timeout is reported in its place
             if count := sum(len(put.messages) for put in state.puts):
                 note(f"the failed attempt's puts were dropped: {count}")
-                warn_once(f"handler {name}", _PUTS_DROPPED, _PUTS_FIX)
             raise
         finally:
             scope.runner = None
