@@ -10,7 +10,6 @@ from types import SimpleNamespace
 import pytest
 
 from postroom import Postroom, Query
-from postroom._internal.logs import warn_once
 from postroom._observers import Observers
 from postroom.abilities.tasks import TICK
 from postroom.consumer.scheduler import Scheduler
@@ -40,7 +39,6 @@ def project(tmp_path, monkeypatch):
     monkeypatch.setitem(sys.modules, "names_support", support)
     monkeypatch.syspath_prepend(tmp_path)
     monkeypatch.setattr(sys, "dont_write_bytecode", True)
-    warn_once.cache_clear()
     packages = set()
 
     def unload():
@@ -148,12 +146,16 @@ def test_an_ambiguous_call_waits_and_says_what_to_name(project):
     assert project.ran == [("postage.tasks", 1)]
 
 
-def test_a_worker_warns_of_a_caller_that_has_only_one_of_two_tasks(project, caplog):
-    call = call_of(*project.start("postage.tasks"))
+async def test_a_unique_value_belongs_to_one_function_whatever_each_process_imports(project):
+    counts = []
+    for module in ("uploads", "accounts", "uploads", "accounts"):
+        app, task = project.start(module)
+        async with app:
+            await app.store.migrate()
+            with app.begin() as session:
+                counts.append(len(task.using(unique="7").defer(session, 1)))
 
-    run(project.start("invoicing.tasks", "postage.tasks")[0], call)
-
-    assert "share their `unique` windows" in caplog.text
+    assert counts == [1, 1, 0, 0]
 
 
 @pytest.mark.parametrize(

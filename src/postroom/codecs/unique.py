@@ -42,8 +42,6 @@ class Unique:
     until_start: bool = False
     per: tuple[str, ...] | None = None
     """The headers whose values have separate claims; None if the put does not say."""
-    per_module: bool = False
-    """Whether the tasks of different modules have their own windows, even under one type."""
     may_have_namesake: bool = True
     """If not, a claim from another module is this task's own, from before it moved."""
 
@@ -53,7 +51,7 @@ class Unique:
         Each comes with whether it tells puts apart that share the name before it; None if unknown.
         """
         scopes: list[tuple[str, bool | None]] = [(message.type, True)]
-        module = message.headers.get("task-module") if self.per_module else None
+        module = message.headers.get("task-module")
         prefix, _, name = message.type.rpartition(":")
         if module is not None and not name.startswith(f"{module}."):
             scopes.append((f"{prefix}:{module}.{name}", self.may_have_namesake))

@@ -3,21 +3,20 @@
 A call runs the worker's task that has its name and is from its module, and otherwise waits. The
 module does not count if either declaration has `name=`, or for the tick of a periodic task.
 
-- A caller that has both stores its calls under the full names, with separate `unique` windows.
+- A caller that has both stores its calls under the full names.
   `--type cleanup` selects the calls of both, if the command has `--app` or a worker has recorded
   the tasks.
-- A caller that has only one stores the call as `cleanup`. `--type` then needs the short name, the
-  call can overlap a periodic run of the same task, and a worker that has both tasks warns once.
-  Debounced calls are always separate for each module.
+- A caller that has only one stores the call as `cleanup`. `--type` then needs the short name, and
+  the call can overlap a periodic run of the same task.
+- Unique and debounced calls are always separate for each module.
 """
 
 import re
 from collections.abc import Collection, Iterable
 
-from postroom._internal.logs import warn_once
 from postroom._printable import printable
 from postroom.abilities.tasks import TICK
-from postroom.consumer.task_rules import HOOK_SUFFIX, MODULE, TaskRules
+from postroom.consumer.task_rules import MODULE, TaskRules
 from postroom.message import Message
 
 failed_apps: set[str] = set()
@@ -36,8 +35,6 @@ def find_task(tasks: Collection[TaskRules], message: Message) -> TaskRules | Non
             return task
     for task in namesakes:
         if module is not None and task.module == module:
-            if _short_type(message.type) == message.type:
-                _warn_of_short_name(task)
             return task
     return None if _may_need_failed_module(message) else _find_by_name(namesakes, message)
 
@@ -90,15 +87,6 @@ def _may_need_failed_module(message: Message) -> bool:
     if module is None:
         return bool(broken_modules) and TICK not in message.headers
     return bool(broken_modules) or any(module.startswith(f"{app}.") for app in failed_apps)
-
-
-def _warn_of_short_name(task: TaskRules) -> None:
-    warn_once(
-        f"task {task.name.removesuffix(HOOK_SUFFIX)}",
-        "a caller had not imported the other task with its function's name, so the calls of both "
-        "can have one type and, outside Django, share their `unique` windows",
-        "give one of them another name=",
-    )
 
 
 def _namesakes(tasks: Iterable[TaskRules], message: Message) -> list[TaskRules]:

@@ -15,6 +15,7 @@ from postroom._internal.durations import Duration
 from postroom._internal.logs import get_logger
 from postroom.codecs.encoding import PutOptions
 from postroom.codecs.unique import pop_unique
+from postroom.connections.redaction import redact_error
 from postroom.consumer import AsyncCallContext, CallContext, Consumer, Context
 from postroom.consumer.task_lookup import broken_modules, failed_apps
 from postroom.errors import SettingsError
@@ -142,7 +143,9 @@ def _refuse_other_zone(schedule: Schedule) -> None:
 def declared_consumers() -> list[Consumer]:
     """Import the tasks of the installed apps, and return the consumers that have any."""
     for module, error in import_task_modules().items():
-        _log.error("cannot import %s, so its tasks do not run", module, exc_info=error)
+        _log.error(
+            "cannot import %s, so its tasks do not run", module, exc_info=redact_error(error)
+        )
         failed_apps.add(module.removesuffix(".tasks"))
         if mentions_postroom(module):
             broken_modules.add(module)
@@ -182,7 +185,7 @@ def _put(consumer: DjangoConsumer, event: object, **options: Any) -> tuple[Messa
             options[option] = make_aware(moment, get_default_timezone())
     if unique := pop_unique(cast("PutOptions", options), 1):
         is_ambiguous = _is_ambiguous(options["type"])
-        options["unique"] = replace(unique, per_module=True, may_have_namesake=is_ambiguous)
+        options["unique"] = replace(unique, may_have_namesake=is_ambiguous)
     fix = "give the task a consumer=DjangoConsumer(NAME, using=..., broker=None)"
     return put_task(event, _current(consumer).using, fix=fix, **options)
 
