@@ -75,7 +75,7 @@ class Application:
             retry=_RETRY,
             errors={Poison: "dead"}
             | ({UnknownType: "ignore"} if service.ignores_unknown_types else {}),
-            on_dead="park",
+            concurrency=8,  # one slow handler could not keep up with the traffic
             **({"broker": None} if is_local else {}),
         )
         for kind in service.consumers[name]:

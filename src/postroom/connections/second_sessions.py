@@ -451,8 +451,8 @@ class _WriteCheck:
 
     def _before_statement(self, *, conn: Connection, statement: str, **_: object) -> None:
         for parent, sql in self._handler.committed.copy():
-            is_same = _database_of(parent) == _database_of(conn)
-            for table in _CHANGED_TABLE.findall(sql) if is_same else ():
+            is_stale = parent is not conn and _database_of(parent) == _database_of(conn)
+            for table in _CHANGED_TABLE.findall(sql) if is_stale else ():
                 if re.search(rf"\b{table}\b", statement, re.IGNORECASE):
                     self._handler.refuse(_STALE.format(table))
 

@@ -9,7 +9,6 @@ import signal
 import subprocess
 import time
 import urllib.error
-import urllib.error
 import urllib.request
 from collections.abc import Mapping
 from contextlib import suppress
