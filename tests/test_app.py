@@ -185,6 +185,27 @@ async def test_the_end_closes_both(tmp_path: Path) -> None:
         await postroom.store.stats()
 
 
+async def test_the_store_stays_open_until_the_last_block_ends(tmp_path: Path) -> None:
+    postroom = Postroom(Settings(store=f"sqlite:///{tmp_path}/shop.db", broker="memory:"))
+    first_has_ended = asyncio.Event()
+
+    async def first() -> None:
+        async with postroom:
+            await postroom.store.migrate()
+        first_has_ended.set()
+
+    async def second() -> int:
+        async with postroom:
+            await first_has_ended.wait()
+            async with postroom:
+                pass
+            return (await postroom.store.stats()).schema_version
+
+    assert await asyncio.gather(first(), second()) == [None, 8]
+    with pytest.raises(StoreError, match="not open"):
+        await postroom.store.stats()
+
+
 async def test_a_consumer_follows_the_routes_of_whoever_runs_it() -> None:
     """What its handler puts goes their way, and it listens where they send its types."""
     mail = Route(name="mail", types=("mail.*",), topic="letters", on_dead="park")

@@ -396,7 +396,7 @@ class Postroom(DeclaresTasks):
         return function
 
     async def __aenter__(self) -> Self:
-        """Open the store and the brokers, and take ownership of them."""
+        """Open the store and the brokers; blocks on one event loop may nest and overlap."""
         _ = self._runner  # its imports would later block the event loop while leases run
         await self._resources.open()
         return self
@@ -407,7 +407,7 @@ class Postroom(DeclaresTasks):
         error: BaseException | None,
         traceback: TracebackType | None,
     ) -> None:
-        """Close the stores and the brokers."""
+        """Close the stores and the brokers, unless another block still uses them."""
         await self._resources.close()
 
     def observing(self, observer: Observer) -> AbstractContextManager[None]:

@@ -9,6 +9,7 @@ from datetime import timedelta
 from functools import cached_property
 from itertools import count
 from typing import TYPE_CHECKING, Self
+from weakref import WeakKeyDictionary
 
 from postroom._observers import Observers, Subscribers, naming
 from postroom.abilities.external import unsupported
@@ -45,6 +46,14 @@ class _OpenState:
     """Those that `open_store` must not open again."""
     loop: asyncio.AbstractEventLoop | None = None
     closing: AsyncExitStack = field(default_factory=AsyncExitStack)
+    lock: asyncio.Lock = field(default_factory=asyncio.Lock)
+
+
+@dataclass
+class _Blocks:
+    """The `async with` blocks on one event loop, which share the open drivers."""
+
+    count: int = 0
     lock: asyncio.Lock = field(default_factory=asyncio.Lock)
 
 
@@ -101,6 +110,7 @@ class Resources:
         """The `put_count` before the application existed."""
         self._failures = FailureRecorder(self.store, Observers(self.observers).emit)
         self._state = _OpenState([self.store])
+        self._blocks = WeakKeyDictionary[asyncio.AbstractEventLoop, _Blocks]()
 
     @cached_property
     def session_outbox(self) -> SessionOutbox:
@@ -208,6 +218,7 @@ class Resources:
         resources.outbox = other.outbox
         resources.sync_outbox = other.sync_outbox
         resources.session_outbox = other.session_outbox
+        resources._blocks = other._blocks  # noqa: SLF001
         return resources
 
     # Opening and closing
@@ -218,6 +229,14 @@ class Resources:
         return self._state.loop
 
     async def open(self) -> None:
+        """Open the drivers, unless another block on this event loop has; `close` must follow."""
+        blocks = self._blocks.setdefault(asyncio.get_running_loop(), _Blocks())
+        async with blocks.lock:
+            if not blocks.count:
+                await self._open()
+            blocks.count += 1
+
+    async def _open(self) -> None:
         """Open the store and the brokers; if one fails, close those before it."""
         from postroom.checks.consumer import partly_patched  # noqa: PLC0415 - only for running
 
@@ -250,7 +269,15 @@ class Resources:
                 self._state.stores.append(store)
 
     async def close(self) -> None:
-        """Close all stores and the brokers."""
+        """Close all stores and the brokers, at the end of the last block."""
+        blocks = self._blocks.setdefault(asyncio.get_running_loop(), _Blocks())
+        blocks.count = max(blocks.count - 1, 0)
+        if not blocks.count:
+            async with blocks.lock:
+                if not blocks.count:  # a block may have begun meanwhile
+                    await self._close()
+
+    async def _close(self) -> None:
         self._state.stores = [self.store]
         self._state.loop = None
         self._state.lock = asyncio.Lock()  # the next `open` may run on another event loop
