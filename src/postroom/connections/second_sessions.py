@@ -54,7 +54,7 @@ _SEPARATE = "`with postroom.connections.separate_commits():`"
 _REFUSED = (
     "the handler commits a write on a connection of its own, which a retry would repeat; nothing "
     "was committed. Write on `context.connection` or on a session of the engine that you pass to "
-    f"`Postroom.from_engine`, or allow that commit in {_SEPARATE}"
+    f"`Postroom.from_engine`, or allow that commit in {_SEPARATE} or with transaction=False"
 )
 _STALE = (
     "the handler uses the table {} on a connection of its own, which cannot see what the handler "

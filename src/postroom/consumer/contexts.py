@@ -33,7 +33,7 @@ class _BaseContext:
     message: Message
     """The received message."""
     attempt: int | None
-    """1 for the first attempt; None if the broker does not count attempts."""
+    """1 until an attempt has failed, so also after a crash; None if the broker does not count."""
     _span: ProcessSpan = field(default=NO_SPAN, repr=False, compare=False)
     _tenant: str | None = field(default=None, repr=False)
     _scope: ContextScope = field(default_factory=ContextScope, repr=False, compare=False)
