@@ -195,7 +195,7 @@ async def broker_blocked(harness: Harness) -> None:
 )
 async def broker_unbound(harness: Harness) -> None:
     """Messages are unroutable for a while, so they are refused and retried."""
-    relays = [harness.start("relay") for _ in range(2)]
+    relays = [harness.start("relay", attempts=100) for _ in range(2)]
     harness.start_consumers()
     services = [harness.start("orders", per_second=40) for _ in range(2)]
     # A relay that got its lanes later would find only messages already waiting for a retry.
@@ -209,9 +209,11 @@ async def broker_unbound(harness: Harness) -> None:
     await harness.stop(*services)
     await harness.drain()
     harness.check("no message became a dead letter", not inspection.reasons(harness.env))
-    harness.check(
-        "waiting for a subscriber counted no attempt", not inspection.attempts(harness.env)
-    )
+    attempts = inspection.attempts(harness.env)
+    if getattr(harness.env.broker, "unbinds_by_denial", False):
+        harness.check("denied writes were counted as attempts", attempts > 0)
+    else:
+        harness.check("waiting for a subscriber counted no attempt", not attempts)
 
 
 @SCENARIOS.add("too-large", needs_broker=SIZE_LIMIT)

@@ -36,6 +36,9 @@ class KafkaShop(Proxyable):
     reports_unacked = True
     lease = 4.0
 
+    unbinds_by_denial = True
+    """Kafka keeps messages without a subscriber, so only a denied write is refused."""
+
     def __init__(self, shop_url: str) -> None:
         """Use the server and name prefix in this URL."""
         self.url, options = split_options(shop_url)
