@@ -105,11 +105,16 @@ async def test_a_context_variable_does_not_reach_the_next_handler_of_a_batch(tmp
 
 async def test_a_put_without_await_is_logged_with_its_call_site(simple, caplog):
     outbox = Outbox(simple.store)
-    async with aiosqlite_transactions(simple.path)() as connection:
-        await outbox.put(connection, OrderPlaced("ann", 1))
-        line = inspect.currentframe().f_lineno + 2
-        with pytest.warns(RuntimeWarning, match="Outbox.put"):
-            outbox.put(connection, OrderPlaced("ann", 2))
+    line = inspect.currentframe().f_lineno + 6
+
+    async def forget():
+        async with aiosqlite_transactions(simple.path)() as connection:
+            await outbox.put(connection, OrderPlaced("ann", 1))
+            with pytest.warns(RuntimeWarning, match="Outbox.put"):
+                outbox.put(connection, OrderPlaced("ann", 2))
+
+    with pytest.raises(Exception, match=r"closed|no active connection"):
+        await forget()
 
     (record,) = caplog.records
     assert record.levelname == "ERROR"

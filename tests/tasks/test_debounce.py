@@ -349,9 +349,9 @@ def test_the_default_window_covers_the_delay(wiki, delay, window):
     with wiki.app.begin() as session:
         wiki.index.using(unique="remind:7", delay=delay).defer(session)
 
-    ((expires_at,),) = wiki.sql("select expires_at from postroom_unique")
-    left = datetime.fromtimestamp(expires_at / 1e6, UTC) - datetime.now(UTC)
-    assert round(left / timedelta(hours=1)) == window
+    claims = wiki.sql("select expires_at from postroom_unique")
+    left = [datetime.fromtimestamp(at / 1e6, UTC) - datetime.now(UTC) for (at,) in claims]
+    assert {round(each / timedelta(hours=1)) for each in left} == {window}
 
 
 @on_sqlite

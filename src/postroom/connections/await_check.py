@@ -82,7 +82,8 @@ def _close_if_in_transaction(connection: Any) -> None:
         case "asyncmy" | "aiomysql" if connection.get_transaction_status():
             connection.close()
         case "aiosqlite" if connection.in_transaction:
-            connection.stop()
+            # At once, so that it precedes the commit; after `stop`, a `close` would never return.
+            asyncio.create_task(connection.close(), eager_start=True)  # noqa: RUF006 - its thread has it
 
 
 class _Failure(NamedTuple):
