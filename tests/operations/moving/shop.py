@@ -226,6 +226,7 @@ class Shop:
     async def finish(self, app, kinds, *, copies=None, producer=None):
         """Run the workers until a last message of each key is done, and check the ledger."""
         copies = copies or {}
+        self.failing.clear()  # first, or a ready row could become dead just after the replay
         async with self.running(app):
             for consumer in app.consumers:
                 await self.repair(app, consumer.name.removesuffix(self.suffix))
