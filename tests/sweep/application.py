@@ -21,7 +21,6 @@ from tests.sweep.checker import LEASE, MAX_ATTEMPTS, NOTICE, PATIENCE, RETRY_AFT
 from tests.sweep.faults import process
 from tests.sweep.foreign import foreign_options, with_codec
 from tests.sweep.journal import Run
-from tests.sweep.lanes import lane_for
 from tests.sweep.plan import TASKS
 from tests.sweep.tasks import PERIODIC, hook_label, tick_label
 
@@ -274,7 +273,7 @@ class _Handler:
             world.processes.threads.pop(context._scope, None)
             run.ended = min(run.ended, world.clock.elapsed())
             route = inbox_route(run.consumer)
-            rights = lane_for(route, context.message), (route, context.message.id)
+            rights = tenant.lanes.lane_for(route, context.message), (route, context.message.id)
             ends = tenant.lanes.lease_ends
             run.lease_ended = max(ends.get((run.process, right), 0) for right in rights)
 

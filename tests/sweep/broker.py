@@ -25,7 +25,6 @@ from tests.sweep.checker import DELIVERY_LIMIT
 from tests.sweep.faults import process
 from tests.sweep.foreign import as_binary, as_foreign
 from tests.sweep.journal import Publish, Return
-from tests.sweep.lanes import lane_for
 from tests.sweep.loop import ProcessLock
 
 _ERRORS = {kind: partial(BrokerUnavailable, f"injected {kind}") for kind in ("outage", "timeout")}
@@ -241,7 +240,7 @@ class SimulatedBroker(FaultyBroker):
 
     def _is_leased(self, message):
         tenant, put = self._put_of(message)
-        return tenant.lanes.is_leased(lane_for(put.route, message))
+        return tenant.lanes.is_leased(tenant.lanes.lane_for(put.route, message))
 
     def _record(self, message):
         tenant, put = self._put_of(message)

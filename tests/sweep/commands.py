@@ -19,6 +19,7 @@ from tests.sweep.application import may_time_out
 from tests.sweep.checker import LISTED_AFTER
 from tests.sweep.faults import process
 from tests.sweep.journal import Pause, Report
+from tests.sweep.plan import TASKS
 from tests.sweep.tasks import PERIODIC
 
 _ACTOR = "operator"
@@ -170,6 +171,14 @@ class Operator:
             self._journal.hurried.add(consumer)
             await operations.retry_waiting(Selection(consumer=consumer)).apply(actor=_ACTOR)
 
+    def _parks_nothing(self, pair):
+        """True for a cancelled message, a tick, a debounced call, and a call with a hook."""
+        consumer, label = pair
+        if consumer != TASKS or pair in self._journal.cancels:
+            return pair in self._journal.cancels
+        is_debounced = any(edit.call == label for edit in self._journal.edits)
+        return label.startswith("t") or is_debounced or self._tenant.plan.tasks.hook_behaviour
+
     async def replay_dead(self, consumer, *, by_token=False):
         """Fix the handler for the dead letters, and replay them."""
         async with self._command() as operations:
@@ -185,7 +194,7 @@ class Operator:
             is_risky = self._is_pruned(dead.died_at for dead in letters if dead.message.id in ids)
             # No warning excuses a parked message: its key has waited for it, unless released.
             parks = self._plans[consumer].options["on_dead"] == "park" and not letters
-            excusable = set() if parks else pairs
+            excusable = set(filter(self._parks_nothing, pairs)) if parks else pairs
             has_hooks = await self._check_hook_guard(selection)
             try:
                 if by_token:

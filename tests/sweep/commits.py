@@ -5,7 +5,6 @@ from contextlib import asynccontextmanager
 
 from postroom.store import inbox_route
 from tests.sweep.faults import process
-from tests.sweep.lanes import lane_for
 
 
 class CommitRecorder:
@@ -24,7 +23,7 @@ class CommitRecorder:
     def expect(self, run, message):
         """Look for the inbox row of this successful run in its process's next commits."""
         route = inbox_route(run.consumer)
-        rights = {lane_for(route, message), (route, message.id)}
+        rights = {self._lanes.lane_for(route, message), (route, message.id)}
         self._uncommitted[run.process][run.consumer, message.id] = run, rights
 
     def expect_again(self):

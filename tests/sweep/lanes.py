@@ -15,12 +15,14 @@ class _Lease(NamedTuple):
     ends_at: float
 
 
-def lane_for(route, message):
-    return route, lane_of(message.key, message.id)
-
-
 class LaneRecorder:
-    def __init__(self, database, clock, journal):
+    def __init__(self, database, clock, journal, plan):
+        self._sequential_routes = {
+            inbox_route(consumer.name)
+            for consumer in plan.consumers
+            if consumer.name in plan.foreign and consumer.options["concurrency"] is None
+        }
+        """Their messages without a key share the first lane."""
         self.owners = {}
         """By route and lane number: the relay. It mirrors the database."""
         self.lease_ends = {}
@@ -42,6 +44,11 @@ class LaneRecorder:
         database.after_call["settle"].append(self._settled)
         database.after_call["hand_over"].append(self._handed_over)
         database.after_call["settle_handed_over"].append(self._settled_handed_over)
+
+    def lane_for(self, route, message):
+        if message.key is None and route in self._sequential_routes:
+            return route, 0
+        return route, lane_of(message.key, message.id)
 
     def is_leased(self, lane):
         """Return whether the calling process may assume that it has the lane."""

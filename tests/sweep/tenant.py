@@ -21,7 +21,7 @@ from tests.sweep.database import FaultyDatabase
 from tests.sweep.debounces import UNTIL_START
 from tests.sweep.history import COMMANDS
 from tests.sweep.journal import Edit, Journal, Put, Sample, UniquePut
-from tests.sweep.lanes import LaneRecorder, lane_for
+from tests.sweep.lanes import LaneRecorder
 from tests.sweep.leaks import SECRET, LeakSearch
 from tests.sweep.plan import TASKS
 from tests.sweep.tasks import TaskRecorder
@@ -74,7 +74,7 @@ class Tenant:
         self.store = self.database.store()
         suffix = f"@{name}" if name else ""
         self.groups = {consumer.name: consumer.name + suffix for consumer in self.plan.consumers}
-        self.lanes = LaneRecorder(self.database, self.clock, self.journal)
+        self.lanes = LaneRecorder(self.database, self.clock, self.journal, self.plan)
         self.commits = CommitRecorder(self.database, self.journal, self.lanes)
         self.last_handled_in = None
         """The number of the last transaction in which a handler ran."""
@@ -505,7 +505,8 @@ class Tenant:
         has_transaction = plan.handler["transaction"] or (
             plan.is_mixed and message.type == second_type(plan.route)
         )
-        if not (has_transaction or self.lanes.is_leased(lane_for(inbox_route(consumer), message))):
+        lane = self.lanes.lane_for(inbox_route(consumer), message)
+        if not (has_transaction or self.lanes.is_leased(lane)):
             self.journal.unleased_calls += self.pairs([message.id], consumer)
 
     def note_dead(self, consumer, message, reason):
