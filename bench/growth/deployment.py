@@ -19,7 +19,7 @@ from sqlalchemy.ext.asyncio import AsyncConnection, create_async_engine
 
 from bench.growth.databases import MYSQL, POSTGRESQL, Dialect, unit_of
 from bench.growth.tasks import ROUTE, Counter, declare
-from postroom.lane import LANES, lane_of
+from postroom.store.lane import LANES, lane_of
 
 Counts = dict[str, float]
 """Buffers, rows and statements."""

@@ -24,7 +24,7 @@ from typing import Any, Protocol, runtime_checkable
 from postroom._internal.logs import warn_once
 from postroom.errors import PutRefused
 from postroom.message import Message, made_at, new_id_text
-from postroom.statement import Statement
+from postroom.store.statement import Statement
 
 REPROCESS = "postroom-reprocess"
 """The header that counts how often an operator has had a stored message reprocessed."""

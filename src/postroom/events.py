@@ -3,10 +3,10 @@
 from collections.abc import Callable
 from dataclasses import dataclass, field
 from datetime import timedelta
-from typing import Literal
 
-from postroom.lane import Lane
 from postroom.message import Entry, Message
+from postroom.store.lane import Lane
+from postroom.store.outcome import SkipReason as SkipReason  # noqa: PLC0414 - exported here
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -321,10 +321,6 @@ class Duplicate(Event):
     message: Message
     stale: bool = False
     """True if it is not a duplicate, but its key had already reached this version or higher."""
-
-
-SkipReason = Literal["duplicate", "stale", "ignored", "expired"]
-"""Why a delivery ended without an effect."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -25,8 +25,8 @@ from postroom.connections.interrupts import discard_if_wrong_server
 from postroom.connections.transaction import JoinedTransaction, join, join_async
 from postroom.errors import StoreUnavailable
 from postroom.message import Message
-from postroom.statement import Statement
 from postroom.store import Kept, Writer, driver_of
+from postroom.store.statement import Statement
 from postroom.tracing import tracer
 
 

@@ -20,7 +20,6 @@ from postroom._derived_ids import (
 )
 from postroom._internal.arguments import check_arguments
 from postroom._internal.logs import get_logger
-from postroom.abilities.external import Replicating, check_message, unsupported
 from postroom.broker import check_broker_fields
 from postroom.chain import CAUSATION, chained, headers_size
 from postroom.codecs.encoding import (
@@ -49,12 +48,13 @@ from postroom.connections.transaction import JoinedTransaction, join, join_async
 from postroom.errors import InvalidMessage, NoTransaction, PutRefused, RefusedForGood, SettingsError
 from postroom.message import FIELDS, SENSITIVE, Limits, Message
 from postroom.route import Route, Routes, type_title
-from postroom.statement import Statement
 from postroom.store import Addressed, DueCheck, Local, UniqueClaims, Writer, consumer_of, driver_of
+from postroom.store.external import Replicating, check_message, unsupported
+from postroom.store.statement import Statement
 from postroom.tracing import tracer
 
 if TYPE_CHECKING:
-    from postroom.abilities.debouncing import Debounces
+    from postroom.store.debouncing import Debounces
 
 _log = get_logger(__name__)
 _puts: dict[str | None, int] = defaultdict(int)
@@ -444,7 +444,7 @@ async def _claim_scopes(
 async def _insert_debounced(
     joined: JoinedTransaction, encoder: _Encoder, row: Addressed, unique: Unique
 ) -> bool:
-    """Write the row, or return False if a call waits; see `postroom.abilities.debouncing`."""
+    """Write the row, or return False if a call waits; see `postroom.store.debouncing`."""
     from postroom.connections import claims  # noqa: PLC0415 - only for unique puts
 
     store = cast("Debounces", encoder.store)
@@ -695,7 +695,7 @@ class _Encoder:
         return None
 
     def _require_debounce(self, type_name: str) -> None:
-        from postroom.abilities.debouncing import Debounces  # noqa: PLC0415 - only for such puts
+        from postroom.store.debouncing import Debounces  # noqa: PLC0415 - only for such puts
 
         if not isinstance(self.store, Debounces):
             raise PutRefused(

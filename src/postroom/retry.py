@@ -13,7 +13,7 @@ from postroom._internal.arguments import check_arguments, check_fields
 from postroom._internal.clock import check_span
 from postroom._internal.durations import Duration, convert_durations, to_timedelta
 from postroom.errors import PostroomError
-from postroom.outcome import Dead, Retry
+from postroom.store.outcome import Dead, Retry
 
 _MAX_STEPS = 64
 _INSTEAD_OF_ZERO = timedelta(seconds=1)

@@ -5,7 +5,7 @@ from itertools import count
 
 import pytest
 
-from postroom.lane import lane_of
+from postroom.store.lane import lane_of
 
 
 class ManyPartitions:

@@ -8,9 +8,9 @@ from datetime import UTC, datetime, timedelta
 
 import pytest
 
-from postroom.abilities.reserved_rows import NO_HANDLER
-from postroom.outcome import Retry
 from postroom.store import Kept
+from postroom.store.outcome import Retry
+from postroom.store.reserved_rows import NO_HANDLER
 
 APPLICATION = """
 from postroom import Postroom

@@ -8,8 +8,8 @@ import pytest
 
 from postroom import Consumer, Message
 from postroom.codecs import encode
-from postroom.outcome import Dead
 from postroom.store import Kept
+from postroom.store.outcome import Dead
 from postroom.stores.sqlite import SqliteStore
 from tests.support.avro_orders import order_class
 from tests.support.protobuf import protobuf_class

@@ -6,8 +6,8 @@ import socket
 import pytest
 
 from postroom.message import Message
-from postroom.outcome import Dead
 from postroom.store import Kept
+from postroom.store.outcome import Dead
 from tests.cli.shop import billing_shop
 
 PAYLOADS = {

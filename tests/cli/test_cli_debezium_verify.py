@@ -19,7 +19,7 @@ from psycopg2.extras import LogicalReplicationConnection
 from postroom import Message, Postroom, Settings
 from postroom.app.wiring import resources_of
 from postroom.checks.published import Verifier
-from postroom.desk import Desk
+from postroom.desk.desk import Desk
 from postroom.events import Warned
 from postroom.lab.servers import postgresql
 from postroom.settings import Retention

@@ -11,8 +11,8 @@ from datetime import UTC, datetime, timedelta
 import pytest
 
 from postroom import Message
-from postroom.outcome import Retry
 from postroom.store import Kept
+from postroom.store.outcome import Retry
 
 ROOMY = "sqlite:///broker.db"
 """The shop's broker without its size limit."""

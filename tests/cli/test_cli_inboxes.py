@@ -10,8 +10,8 @@ from textwrap import dedent
 import pytest
 
 from postroom.message import Message
-from postroom.outcome import Dead, Retry
 from postroom.store import Kept
+from postroom.store.outcome import Dead, Retry
 from tests.cli.shop import Shop
 
 TRACE = "ValueError: no such customer\n  in bill"

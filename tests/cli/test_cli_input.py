@@ -6,8 +6,8 @@ import pytest
 
 from postroom._internal.durations import duration
 from postroom.message import Message
-from postroom.outcome import Dead, Retry
 from postroom.store import Kept
+from postroom.store.outcome import Dead, Retry
 
 PASTED = [str.upper, "{} ".format, "{}\r".format, '"{}",'.format, lambda one: one.replace("-", "")]
 

@@ -9,8 +9,8 @@ from datetime import UTC, datetime, timedelta
 import pytest
 
 from postroom import Message
-from postroom.outcome import Dead, Retry
 from postroom.store import Kept
+from postroom.store.outcome import Dead, Retry
 
 RELEASE = """
 from dataclasses import dataclass

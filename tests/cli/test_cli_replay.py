@@ -19,8 +19,8 @@ from postroom.errors import StoreError, StoreUnavailable
 from postroom.operations import Change
 from postroom.operations.changes.watchers import RowWatcher
 from postroom.operations.status.reader import StatusReader
-from postroom.outcome import Dead
 from postroom.store import Kept
+from postroom.store.outcome import Dead
 
 MAILER = """
 from datetime import timedelta

@@ -9,8 +9,8 @@ from textwrap import dedent
 import pytest
 
 from postroom.message import Message
-from postroom.outcome import Dead
 from postroom.store import Kept
+from postroom.store.outcome import Dead
 from tests.cli.shop import Shop
 
 

@@ -7,8 +7,8 @@ from datetime import timedelta
 
 import pytest
 
-from postroom.outcome import Dead, Retry
 from postroom.store import Kept
+from postroom.store.outcome import Dead, Retry
 
 ARCHIVE = ("prune", "--sent-older-than", "1us", "--archive", "old")
 

@@ -32,8 +32,8 @@ from postroom import (
 )
 from postroom.codecs import encode
 from postroom.connections import run, sqlite3_transactions
-from postroom.outcome import Dead, Retry, Sent, Settled
 from postroom.store import Failure, Kept
+from postroom.store.outcome import Dead, Retry, Sent, Settled
 from postroom.stores.memory import MemoryStore
 from postroom.stores.sqlite import SqliteStore
 from postroom.testing.clock import ManualClock

@@ -3,8 +3,8 @@
 import json
 from dataclasses import replace
 
-from postroom.abilities.workers import fingerprint
 from postroom.operations import Operations
+from postroom.store.workers import fingerprint
 from tests.compat import data, running
 from tests.support.waiting import until
 

@@ -4,7 +4,7 @@ import json
 from dataclasses import replace
 
 from postroom import Postroom, Settings
-from postroom.abilities import gap_log
+from postroom import _gap_log as gap_log
 from postroom.broker import Gap
 from postroom.brokers.memory import MemoryBroker
 from tests.compat import data

@@ -6,7 +6,7 @@ A layout is everything that the broker stores for the group, except its messages
 import json
 from datetime import timedelta
 
-from postroom.lane import lane_of
+from postroom.store.lane import lane_of
 from tests.compat import data, wire
 from tests.compat.wire import GROUP
 from tests.support import rabbitmq

@@ -5,7 +5,7 @@ from dataclasses import replace
 from datetime import timedelta
 from pathlib import Path
 
-from postroom.abilities.workers import (
+from postroom.store.workers import (
     FinishedAttempt,
     HandlerStats,
     HandOver,

@@ -3,7 +3,7 @@
 import json
 from dataclasses import replace
 
-from postroom.abilities.workers import RuleStats, SkipCount
+from postroom.store.workers import RuleStats, SkipCount
 from tests.compat import data, running
 from tests.compat.data import HOUR, START
 

@@ -4,7 +4,7 @@ import json
 from dataclasses import replace
 from datetime import timedelta
 
-from postroom.abilities.workers import PausingMessage
+from postroom.store.workers import PausingMessage
 from tests.compat import data, running
 from tests.compat.data import HOUR, START
 

@@ -4,7 +4,7 @@ from datetime import UTC, datetime
 
 import pytest
 
-from postroom.abilities.reserved_rows import PruneRecord, prune_sentence
+from postroom.store.reserved_rows import PruneRecord, prune_sentence
 
 AT = datetime(2025, 1, 1, 12, 30, 0, 123456, tzinfo=UTC)
 

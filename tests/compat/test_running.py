@@ -3,9 +3,9 @@
 import pytest
 
 from postroom import Query
-from postroom.abilities.workers import fingerprint
 from postroom.errors import InvalidOperation
 from postroom.operations import Operations, Selection
+from postroom.store.workers import fingerprint
 from tests.compat import data, databases, running
 from tests.compat.cases import assert_written_as_released, each_database
 from tests.compat.data import START, name_of

@@ -6,12 +6,12 @@ from types import SimpleNamespace
 import pytest
 
 from postroom import Consumer, Message
-from postroom.abilities import reserved_rows
-from postroom.abilities.workers import HandOver
 from postroom.consumer.failures import CancelledByRequest, FailurePolicy, LeaseLostError
 from postroom.consumer.stored.handovers import INTERRUPTED
 from postroom.consumer.versions import VersionGapError
 from postroom.relay.plan import EXPIRED
+from postroom.store import reserved_rows
+from postroom.store.workers import HandOver
 from postroom.stores.memory import MemoryStore
 
 LOCKED = (

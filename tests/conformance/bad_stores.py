@@ -4,8 +4,8 @@ from dataclasses import replace
 from datetime import timedelta
 
 from postroom.message import State
-from postroom.outcome import Retry, Sent
 from postroom.store import consumer_of
+from postroom.store.outcome import Retry, Sent
 from tests.conformance.running import Defects
 from tests.conformance.simulated_store import Store
 

@@ -10,8 +10,8 @@ import psycopg
 
 from postroom import Inbox, Message, Outbox, SyncOutbox
 from postroom.connections import run, run_async
-from postroom.statement import Statement
 from postroom.store import Writer
+from postroom.store.statement import Statement
 
 ORDER = "insert into orders (id) values (:id)"
 

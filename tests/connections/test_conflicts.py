@@ -7,7 +7,7 @@ import pytest
 
 from postroom.connections.conflicts import persistently_async
 from postroom.connections.outages import conflict, outage
-from postroom.statement import Statement
+from postroom.store.statement import Statement
 from postroom.testing.clock import ManualClock
 from tests.connections.conftest import SERVERS
 from tests.connections.kinds import POSTGRESQL_KINDS, Kind

@@ -7,7 +7,7 @@ import pytest
 
 from postroom import Inbox, Message
 from postroom.errors import InvalidMessage, MessageTooLarge, NoTransaction, PutRefused
-from postroom.statement import Statement
+from postroom.store.statement import Statement
 from postroom.stores.sqlite import SqliteStore
 from tests.connections.client_groups import (
     first_client_group,

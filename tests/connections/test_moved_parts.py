@@ -14,7 +14,6 @@ import pytest
 import sqlalchemy as sa
 from sqlalchemy.ext.asyncio import create_async_engine
 
-from postroom.abilities import OtherServerError
 from postroom.connections import asyncpg as ours
 from postroom.connections import (
     asyncpg_transactions,
@@ -28,6 +27,7 @@ from postroom.connections import (
 from postroom.connections import django as on_django
 from postroom.errors import PutRefused
 from postroom.sessions.uncommitted import UsedSessions, current_worker, has_finished
+from postroom.store.failover import OtherServerError
 from postroom.stores.mysql import connection as mysql_store
 from postroom.stores.postgresql.home import tolerate_unreadable_home
 from postroom.testing.effects import clients, recorder

@@ -17,7 +17,7 @@ from postroom.connections.redaction import error_text
 from postroom.connections.sqlstates import is_transient
 from postroom.connections.transaction import join
 from postroom.errors import NoTransaction, PutRefused, SettingsError
-from postroom.statement import Statement
+from postroom.store.statement import Statement
 from postroom.stores.ddl import tables_for
 from postroom.stores.sqlite import SqliteStore
 from tests.support.servers import client

@@ -18,7 +18,7 @@ from postroom.connections.outages import code_of, conflict, disk_full, outage, w
 from postroom.connections.redaction import error_text
 from postroom.connections.sqlstates import is_transient
 from postroom.errors import NoTransaction, PutRefused, SettingsError
-from postroom.statement import Statement
+from postroom.store.statement import Statement
 from postroom.stores.mysql import MysqlStore
 from tests.connections.kinds import MYSQL_KINDS, mysql_shop
 from tests.connections.mysql import CLIENTS, lose_deadlock, mysql_place, on_servers, result

@@ -6,7 +6,7 @@ from contextlib import closing
 import pytest
 
 from postroom.connections.paramstyle import bind, translate
-from postroom.statement import Statement
+from postroom.store.statement import Statement
 
 SQL = "insert into t (a, b, c) values (:a, :b, :a)"
 

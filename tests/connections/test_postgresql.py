@@ -24,7 +24,7 @@ from postroom.connections import (
     run,
 )
 from postroom.errors import NoTransaction, PutRefused, StoreUnavailable
-from postroom.statement import Statement
+from postroom.store.statement import Statement
 from tests.brokers.timing import paused_loop_clock
 from tests.connections.conftest import SERVERS, TABLE
 from tests.connections.kinds import POSTGRESQL_KINDS, Kind

@@ -10,9 +10,9 @@ import pytest
 from postroom import Message, Route, Routes
 from postroom.connections import run
 from postroom.errors import InvalidMessage, NoTransaction
-from postroom.outcome import Dead, Retry
-from postroom.statement import Statement
 from postroom.store import Kept, Writer
+from postroom.store.outcome import Dead, Retry
+from postroom.store.statement import Statement
 from postroom.stores.memory import MemoryStore
 from tests.connections.client_groups import first_client_group, third_client_group
 

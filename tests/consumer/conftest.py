@@ -24,8 +24,8 @@ from postroom.consumer import Consumer
 from postroom.events import Event
 from postroom.message import Message, message
 from postroom.retry import Backoff, RetryPolicy
-from postroom.statement import Statement
 from postroom.store import Store
+from postroom.store.statement import Statement
 from postroom.stores.sqlite import SqliteStore
 
 KINDS = ["sqlite3", "aiosqlite", "connection", "session", "async connection", "async session"]

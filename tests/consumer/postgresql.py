@@ -19,7 +19,7 @@ from postroom.connections import (
     run,
     run_async,
 )
-from postroom.statement import Statement
+from postroom.store.statement import Statement
 from tests.consumer.conftest import Billing
 from tests.support.postgresql import Sandbox, reused_sandbox
 from tests.support.servers import Server, needed, postgresql_servers

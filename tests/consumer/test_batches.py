@@ -21,7 +21,7 @@ from postroom.consumer.attempts.batches import BatchItem, invocations
 from postroom.consumer.handler_functions import BatchHandler
 from postroom.message import Message
 from postroom.retry import Backoff, RetryPolicy
-from postroom.statement import Statement
+from postroom.store.statement import Statement
 from tests.consumer.conftest import (
     Billing,
     Invoiced,

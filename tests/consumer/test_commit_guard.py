@@ -12,7 +12,7 @@ import asyncpg
 import pytest
 
 from postroom import events
-from postroom.statement import Statement
+from postroom.store.statement import Statement
 from tests.consumer.conftest import OrderPlaced
 from tests.consumer.postgresql import (
     BEGUN_ANEW,

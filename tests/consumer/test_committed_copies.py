@@ -10,8 +10,8 @@ import pytest
 from postroom import Query, State, events
 from postroom.brokers.memory import MemoryBroker
 from postroom.connections import run
-from postroom.desk import Desk
-from postroom.statement import Statement
+from postroom.desk.desk import Desk
+from postroom.store.statement import Statement
 from tests.consumer.conftest import OrderPlaced, _message, billing_on, numbers
 from tests.consumer.mysql import mysql_billing
 from tests.consumer.postgresql import SERVERS, postgresql_billing

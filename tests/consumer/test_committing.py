@@ -17,7 +17,7 @@ from postroom.consumer import IgnoreStale, Mode, ParkGaps
 from postroom.errors import NoTransaction
 from postroom.inbox import Inbox
 from postroom.message import Message
-from postroom.statement import Statement
+from postroom.store.statement import Statement
 from tests.consumer.conftest import Billing, OrderPlaced, _message, numbers
 from tests.consumer.postgresql import BEGUN_ANEW, KINDS, SERVERS, postgresql_billing
 from tests.support.consuming import QUICK

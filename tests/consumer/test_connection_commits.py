@@ -4,7 +4,7 @@ import pytest
 
 from postroom import RetryPolicy, events
 from postroom.connections import run, run_async
-from postroom.statement import Statement
+from postroom.store.statement import Statement
 from tests.connections.mysql import on_servers, result
 from tests.consumer import mysql
 from tests.consumer.conftest import OrderPlaced, numbers

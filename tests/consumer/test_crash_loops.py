@@ -18,7 +18,7 @@ from postroom.consumer.attempts.request import Attempt
 from postroom.consumer.handlers import Handlers
 from postroom.consumer.result import AttemptOutcome, Failed, Result
 from postroom.message import Message
-from postroom.statement import Statement
+from postroom.store.statement import Statement
 from postroom.stores.sqlite import SqliteStore
 
 Work = Callable[[], Awaitable[AttemptOutcome]]

@@ -3,7 +3,7 @@
 import json
 
 from postroom import Message, Query, State, events, ids
-from postroom.desk import Desk
+from postroom.desk.desk import Desk
 
 TYPE = "shop.order-placed"
 

@@ -33,7 +33,7 @@ from postroom.consumer import Result
 from postroom.consumer.receiving.identifier import Identifier
 from postroom.consumer.receiving.identity import identity_error
 from postroom.consumer.receiving.ordering import slot_of
-from postroom.desk import Desk
+from postroom.desk.desk import Desk
 from postroom.errors import SettingsError, Undecodable, UnknownType
 from postroom.message import new_id_text
 from postroom.operations import Operations, Selection

@@ -13,11 +13,11 @@ from postroom import Backoff, Message, Postroom, Query, RetryPolicy, Settings, S
 from postroom.connections import run
 from postroom.drivers import open_broker
 from postroom.errors import BrokerUnavailable
-from postroom.lane import lane_of
 from postroom.observe.health import Health
 from postroom.route import Route, Routes
-from postroom.statement import Statement
 from postroom.store import inbox_route
+from postroom.store.lane import lane_of
+from postroom.store.statement import Statement
 from tests.consumer.conftest import SHORT, OrderPlaced, _message, numbers
 from tests.consumer.mysql import mysql_billing
 from tests.consumer.postgresql import KINDS, SERVERS, postgresql_billing, ran

@@ -11,7 +11,7 @@ from postroom import Query, State, events, ids
 from postroom.broker import Delivery
 from postroom.connections import run
 from postroom.consumer.receiving.identifier import Identifier
-from postroom.desk import Desk
+from postroom.desk.desk import Desk
 from postroom.errors import BrokerUnavailable, Undecodable
 from postroom.message import Message
 from tests.consumer.conftest import Billing, OrderPlaced, _message

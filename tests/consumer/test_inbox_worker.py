@@ -7,12 +7,12 @@ from datetime import UTC, datetime, timedelta
 import pytest
 
 from postroom import events
-from postroom.abilities.store_extensions import Load
 from postroom.consumer import Consumer
 from postroom.consumer.stored import reading
 from postroom.consumer.stored.worker import InboxWorker
 from postroom.errors import StoreUnavailable
-from postroom.lane import lane_of
+from postroom.store.lane import lane_of
+from postroom.store.store_extensions import Load
 from postroom.stores.postgresql import settling
 from tests.consumer.conftest import OrderPlaced, numbers
 from tests.support.stored_messages import (

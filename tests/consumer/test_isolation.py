@@ -14,7 +14,7 @@ from postroom import Inbox, events
 from postroom.connections import run, run_async
 from postroom.connections.outages import conflict
 from postroom.errors import NoTransaction
-from postroom.statement import Statement
+from postroom.store.statement import Statement
 from tests.consumer.conftest import OrderPlaced, _message
 from tests.consumer.postgresql import SERVERS, PostgresqlBilling, postgresql_billing, ran
 from tests.support.servers import Server

@@ -8,7 +8,6 @@ import asyncpg
 import pytest
 
 from postroom import Message, Query, RetryAfter, State
-from postroom.abilities.failover import PAUSE_ACTOR, PAUSE_REASON
 from postroom.consumer.attempts.admission import Admission
 from postroom.consumer.attempts.shared import SharedParts
 from postroom.consumer.handlers import Handlers
@@ -17,6 +16,7 @@ from postroom.consumer.stored import worker
 from postroom.consumer.transactions.database import ConsumerDatabase
 from postroom.errors import StoreUnavailable
 from postroom.store import Kept, Pause
+from postroom.store.failover import PAUSE_ACTOR, PAUSE_REASON
 from tests.consumer.conftest import _message, numbers
 from tests.support.stored_messages import ROUTE, billing, drained, orders, running, store
 from tests.support.waiting import until

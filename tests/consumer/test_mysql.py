@@ -17,7 +17,7 @@ from postroom.consumer import ParkGaps
 from postroom.consumer.transactions.checks import uses_other_database
 from postroom.consumer.transactions.database import ConsumerDatabase
 from postroom.errors import HandlerTimeout, StoreUnavailable
-from postroom.statement import Statement
+from postroom.store.statement import Statement
 from tests.connections.mysql import lose_deadlock, on_servers, result
 from tests.consumer.conftest import OrderPlaced, _message, numbers
 from tests.consumer.mysql import KINDS, mysql_billing

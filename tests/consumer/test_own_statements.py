@@ -12,8 +12,8 @@ import pytest
 from postroom import events
 from postroom.connections import run
 from postroom.observe.health import Health
-from postroom.statement import Statement
 from postroom.store import Kept
+from postroom.store.statement import Statement
 from tests.consumer.conftest import SHORT, OrderPlaced, _message, numbers
 from tests.consumer.mysql import KINDS as MYSQL_KINDS
 from tests.consumer.mysql import mysql_billing

@@ -5,10 +5,10 @@ from datetime import timedelta
 import pytest
 
 from postroom import Backoff, Context, RetryPolicy, State, events
-from postroom.abilities.tasks import TICK
 from postroom.consumer import Consumer
 from postroom.consumer.derived import failure_policy
 from postroom.operations import Operations
+from postroom.store.tasks import TICK
 from postroom.stores.memory import MemoryStore
 from tests.consumer.conftest import OrderPlaced, numbers
 from tests.support.consuming import failing, rows

@@ -13,8 +13,8 @@ from postroom import events
 from postroom.consumer import ParkGaps
 from postroom.errors import UnknownType
 from postroom.message import Message
-from postroom.statement import Statement
 from postroom.store import Query
+from postroom.store.statement import Statement
 from tests.consumer.conftest import OrderPlaced, _message, numbers
 from tests.consumer.postgresql import (
     BEGUN_ANEW,

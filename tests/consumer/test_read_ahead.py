@@ -5,9 +5,9 @@ from datetime import timedelta
 import pytest
 
 from postroom.consumer.stored.read_ahead import ReadAhead, Row
-from postroom.lane import Lane
 from postroom.message import Entry, Message, State
-from postroom.outcome import Dead, Retry, Sent
+from postroom.store.lane import Lane
+from postroom.store.outcome import Dead, Retry, Sent
 
 LANE = Lane("inbox:billing", 3, 1)
 

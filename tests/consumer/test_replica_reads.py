@@ -11,8 +11,8 @@ from postroom import Consumer, events
 from postroom.connections import run
 from postroom.consumer.transactions.checks import uses_other_database
 from postroom.consumer.transactions.server_fence import _TRUST_SECONDS
-from postroom.outcome import Retry
 from postroom.store import Kept
+from postroom.store.outcome import Retry
 from tests.consumer.conftest import OrderPlaced, _message
 from tests.consumer.mysql import mysql_billing
 from tests.consumer.postgresql import postgresql_billing

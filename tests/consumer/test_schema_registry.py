@@ -18,7 +18,7 @@ from postroom.codecs.encoding import normalized
 from postroom.codecs.keys import key_text
 from postroom.connections import run, sqlite3_transactions
 from postroom.consumer.receiving.identifier import Identifier
-from postroom.desk import Desk
+from postroom.desk.desk import Desk
 from postroom.errors import CodecUnavailable, InvalidMessage, Undecodable
 from postroom.integrations.sqlalchemy import SessionOutbox
 from postroom.store import Kept

@@ -8,7 +8,7 @@ import psycopg
 import pytest
 
 from postroom import RetryPolicy, events
-from postroom.statement import Statement
+from postroom.store.statement import Statement
 from tests.consumer.conftest import OrderPlaced
 from tests.consumer.postgresql import KINDS, SERVERS, postgresql_billing, ran
 from tests.support.postgresql import database

@@ -34,7 +34,7 @@ from postroom.cli.views.status import status_document, status_screen
 from postroom.connections import sqlite3_transactions
 from postroom.consumer import heartbeat
 from postroom.consumer.attempts.rule_counts import RuleCounts
-from postroom.desk import Desk
+from postroom.desk.desk import Desk
 from postroom.errors import UnknownType
 from postroom.observe.logs import LogObserver
 from postroom.observe.metrics import EventMetrics

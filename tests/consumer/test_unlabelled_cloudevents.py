@@ -16,11 +16,11 @@ from postroom.codecs.envelope import ENVELOPE
 from postroom.connections import run, sqlite3_transactions
 from postroom.consumer.receiving.identifier import Identifier
 from postroom.consumer.receiving.identity import UNIDENTIFIED, identity_error
-from postroom.desk import Desk
+from postroom.desk.desk import Desk
 from postroom.errors import Undecodable, UnknownType
 from postroom.message import new_id_text
-from postroom.outcome import Dead
 from postroom.store import Kept
+from postroom.store.outcome import Dead
 from tests.support.foreign_messages import DEAD, MODES, bare_consumer, until
 
 DATA = {"id": 7, "customer": "a"}

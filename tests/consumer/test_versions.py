@@ -18,7 +18,7 @@ from postroom.brokers.memory import MemoryBroker
 from postroom.brokers.memory.subscription import MemoryDelivery
 from postroom.consumer import Consumer
 from postroom.consumer.stored.gaps import GapScheduler
-from postroom.desk import Desk
+from postroom.desk.desk import Desk
 from postroom.errors import BrokerError, SettingsError
 from postroom.message import Message, State
 from postroom.stores.sqlite import SqliteStore

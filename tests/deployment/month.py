@@ -44,7 +44,7 @@ import sys
 
 if "run" in sys.orig_argv:
     from postroom.app import runner
-    from postroom.desk import Desk
+    from postroom.desk.desk import Desk
 
     assert runner._HOUR == 3600
     runner._HOUR = {PRUNE_INTERVAL}

@@ -91,9 +91,7 @@ def test_the_testing_page_names_existing_files() -> None:
     assert [path for path in paths if not (ROOT / path).exists()] == []
 
 
-@pytest.mark.parametrize(
-    "module", ["postroom.abilities", "postroom.store", "postroom.broker", "postroom.diagnostics"]
-)
+@pytest.mark.parametrize("module", ["postroom.store", "postroom.broker", "postroom.diagnostics"])
 def test_optional_protocols_are_listed_under_their_module(module: str) -> None:
     page = (DOCS / "guides/drivers.md").read_text()
     section = page.partition(f"These are in `{module}`")[2].partition("\n#")[0]

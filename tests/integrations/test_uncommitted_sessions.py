@@ -19,7 +19,7 @@ from postroom.connections.sqlalchemy import begin_immediately
 from postroom.connections.transaction import join, join_async
 from postroom.sessions.handler_scope import _sync_call
 from postroom.sessions.uncommitted import UsedSessions
-from postroom.statement import Statement
+from postroom.store.statement import Statement
 from postroom.stores.sqlite import SqliteStore
 from tests.integrations.conftest import SERVERS, TABLE, Order
 from tests.support.postgresql import sandbox

@@ -4,7 +4,7 @@ import pytest
 
 from postroom._internal.fast_init import draft_of
 from postroom.message import Entry, Message
-from postroom.outcome import Settled, sent
+from postroom.store.outcome import Settled, sent
 from postroom.stores.rows import entry_of
 from tests.support.tables import ROW
 

@@ -12,9 +12,9 @@ import pytest
 
 from postroom import events
 from postroom._observers import Observers
-from postroom.lane import Lane
 from postroom.message import Entry, Message, State
 from postroom.observe.logs import LogObserver, handler, name_of
+from postroom.store.lane import Lane
 
 MESSAGE = Message(
     type="shop.order-placed",

@@ -27,7 +27,7 @@ from postroom import (
 from postroom.codecs import decode, encode
 from postroom.codecs.envelope import ENVELOPE, received
 from postroom.connections import sqlite3_transactions
-from postroom.desk import Desk
+from postroom.desk.desk import Desk
 from tests.consumer.conftest import Invoiced, OrderPlaced, billing_on, simple
 from tests.observe.tracing import (
     SAMPLED,

@@ -27,7 +27,7 @@ from postroom import (
 from postroom.chain import caused_by
 from postroom.connections import aiosqlite_transactions, sqlite3_transactions
 from postroom.connections.sqlalchemy import begin_immediately
-from postroom.desk import Desk
+from postroom.desk.desk import Desk
 from postroom.integrations.sqlalchemy import SessionOutbox
 from postroom.observe.logs import fields_of
 from postroom.stores.memory import MemoryStore

@@ -8,8 +8,8 @@ from postroom import Message
 from postroom._internal.clock import to_micros
 from postroom.connections import run, sqlite3_transactions
 from postroom.operations import Operations, Selection
-from postroom.outcome import Dead, Retry
 from postroom.store import Kept
+from postroom.store.outcome import Dead, Retry
 
 DAY = timedelta(days=1)
 ACTOR = "web:alice"

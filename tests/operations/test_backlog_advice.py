@@ -9,8 +9,8 @@ from types import SimpleNamespace
 import pytest
 
 from postroom import Message, Postroom, Settings
-from postroom.abilities.workers import Worker
 from postroom.operations import Operations
+from postroom.store.workers import Worker
 from postroom.stores.memory import MemoryStore
 from tests.support.waiting import until
 

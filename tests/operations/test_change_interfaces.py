@@ -13,8 +13,8 @@ from postroom import Message, Query
 from postroom.errors import DuplicateRisk
 from postroom.operations import Selection
 from postroom.operations.selection import in_route
-from postroom.outcome import Dead, Retry
 from postroom.store import Kept, consumer_of
+from postroom.store.outcome import Dead, Retry
 from postroom.web.pages import actions
 from tests.cli.conftest import empty_shop
 from tests.cli.shop import Shop

@@ -7,8 +7,8 @@ import pytest
 from postroom.errors import AmbiguousPosition, ConsumerNotFound, InvalidOperation, MessageNotFound
 from postroom.events import DeskActed
 from postroom.operations import Selection
-from postroom.outcome import Retry
 from postroom.store import Query
+from postroom.store.outcome import Retry
 from tests.operations.system import ACTOR, CHANGES, DAY
 
 

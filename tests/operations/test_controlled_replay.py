@@ -15,9 +15,9 @@ from postroom.consumer import ParkGaps
 from postroom.errors import InboxUnknown, InvalidOperation
 from postroom.message import new_id
 from postroom.operations import Operations, ReplayControl, Selection
-from postroom.outcome import Dead
 from postroom.retry import Backoff, RetryPolicy
 from postroom.store import Kept, Query
+from postroom.store.outcome import Dead
 from postroom.testing.clock import ManualClock
 from tests.operations.system import ACTOR
 from tests.support.postgresql import database

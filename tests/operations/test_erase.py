@@ -13,7 +13,6 @@ from unittest.mock import AsyncMock
 import pytest
 
 from postroom import Consumer, Message, Postroom, Settings
-from postroom.abilities.erasing import Subject
 from postroom.app.wiring import resources_of
 from postroom.brokers.sqlite import broker as sqlite_broker
 from postroom.brokers.sqlite import erasing
@@ -26,8 +25,9 @@ from postroom.observe.failures import notes_id
 from postroom.operations import ErasedCounts, Operations, Selection
 from postroom.operations.changes import erase
 from postroom.operations.history import AuditHistory
-from postroom.outcome import Dead, Retry, Sent, Settled
 from postroom.store import Addressed, Failure, Kept, Query
+from postroom.store.erasing import Subject
+from postroom.store.outcome import Dead, Retry, Sent, Settled
 from postroom.stores.memory import MemoryStore
 from postroom.stores.sql.store import SqlStore
 from tests.operations.system import DAY, recent

@@ -6,7 +6,7 @@ from datetime import UTC, datetime, timedelta
 import pytest
 
 from postroom import Consumer, Message, Postroom
-from postroom.abilities.gap_log import RECORDED, open_gaps, write_gap
+from postroom._gap_log import RECORDED, open_gaps, write_gap
 from postroom.broker import Gap
 from postroom.brokers.memory import MemoryBroker
 from postroom.errors import StoreError

@@ -8,7 +8,7 @@ import pytest
 from postroom._internal.clock import to_micros
 from postroom.errors import DuplicateRisk, InvalidOperation
 from postroom.operations import Selection
-from postroom.outcome import Dead
+from postroom.store.outcome import Dead
 from tests.operations.system import ACTOR, DAY, recent
 
 

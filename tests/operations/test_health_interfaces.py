@@ -15,8 +15,8 @@ from postroom import Message, Postroom, Settings
 from postroom.observe import stalls
 from postroom.operations import Monitor
 from postroom.outbox import SyncOutbox
-from postroom.outcome import Dead, Retry
 from postroom.store import Kept
+from postroom.store.outcome import Dead, Retry
 from tests.cli.shop import Shop
 from tests.observe.monitored import consumer_in, problems, samples
 from tests.operations.system import DAY, System

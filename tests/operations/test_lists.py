@@ -14,8 +14,8 @@ from postroom.errors import InvalidOperation, StoreUnavailable
 from postroom.operations import Selection
 from postroom.operations.dead.causes import CauseCache, cause_of
 from postroom.operations.lists import Lists
-from postroom.outcome import Dead
 from postroom.store import Addressed, Kept
+from postroom.store.outcome import Dead
 from postroom.stores.sqlite import SqliteStore
 from tests.operations.system import ACTOR, DAY
 from tests.stores.listing import ids

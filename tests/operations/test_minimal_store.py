@@ -3,7 +3,7 @@
 import pytest
 
 from postroom import Postroom
-from postroom.desk import Desk
+from postroom.desk.desk import Desk
 from postroom.errors import InvalidOperation, StoreError
 from postroom.operations import Operations
 from tests.support.timelines import minimal_store

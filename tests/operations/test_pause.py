@@ -12,9 +12,9 @@ from postroom.observe import metrics
 from postroom.operations import Operations
 from postroom.operations.status import health
 from postroom.operations.status.gauges import gauges_of
-from postroom.outcome import Retry
 from postroom.relay import RelayOptions
 from postroom.route import Routes
+from postroom.store.outcome import Retry
 from postroom.stores.sqlite import SqliteStore
 from tests.operations.system import ACTOR, DAY
 from tests.support.operating import running, seen

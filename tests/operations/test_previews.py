@@ -15,8 +15,8 @@ from postroom.errors import DuplicateRisk, InvalidOperation, StoreUnavailable
 from postroom.message import State
 from postroom.operations import Operations, Selection
 from postroom.operations.changes.model import Outcome
-from postroom.outcome import Dead, Retry
 from postroom.store import Kept, Query
+from postroom.store.outcome import Dead, Retry
 from tests.operations.system import ACTOR, DAY
 from tests.support.dead_letters import causes, named, write
 from tests.support.operating import keep

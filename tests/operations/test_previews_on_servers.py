@@ -8,8 +8,8 @@ import pytest
 
 from postroom import Message, Postroom, Settings
 from postroom.operations import Operations, Selection
-from postroom.outcome import Dead, Retry
 from postroom.store import Kept, inbox_route
+from postroom.store.outcome import Dead, Retry
 from postroom.stores.postgresql import PostgresqlStore
 from tests.operations.system import ACTOR, DAY
 from tests.stores.mysql import fixtures as mysql

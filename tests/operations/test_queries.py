@@ -9,8 +9,8 @@ from postroom.connections import sqlite3_transactions
 from postroom.errors import BrokerUnavailable, MessageNotFound, StoreUnavailable
 from postroom.operations import Operations, Selection
 from postroom.operations.status.draining import outbox_empty
-from postroom.outcome import Dead
 from postroom.store import Kept
+from postroom.store.outcome import Dead
 from postroom.stores.sqlite import SqliteStore
 from tests.operations.system import ACTOR, CHANGES, DAY
 from tests.support.timelines import consumer_in, own_consumer, write

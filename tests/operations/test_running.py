@@ -9,16 +9,16 @@ import pytest
 from sqlalchemy import text
 
 from postroom import Message, Postroom, Query, RetryPolicy, Settings, State
-from postroom.abilities.reserved_rows import digest_of
-from postroom.abilities.workers import HandOver, fingerprint
 from postroom.consumer.attempts import running, stats
-from postroom.desk import Desk
+from postroom.desk.desk import Desk
 from postroom.errors import InvalidOperation, MessageNotFound
 from postroom.operations import Operations, Selection, handlers
 from postroom.operations.changes import cancel
 from postroom.operations.changes.track import row_outcome
 from postroom.operations.running import read_workers
 from postroom.operations.sources import Sources
+from postroom.store.reserved_rows import digest_of
+from postroom.store.workers import HandOver, fingerprint
 from postroom.stores.memory import MemoryStore
 from postroom.testing.clock import ManualClock
 from tests.observe.monitored import monitored, problems

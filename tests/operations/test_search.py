@@ -5,15 +5,15 @@ from datetime import UTC, datetime, timedelta
 import pytest
 
 from postroom import Consumer, Message, Postroom, Query, Settings, State
-from postroom.abilities.reserved_rows import AWAITS_VERSION
 from postroom.connections import sqlite3_transactions
-from postroom.desk import Desk
+from postroom.desk.desk import Desk
 from postroom.errors import InvalidOperation, MessageNotFound
 from postroom.events import Committed
 from postroom.operations import Operations, Search, Selection
-from postroom.outcome import Dead, Retry
 from postroom.retry import Backoff, RetryPolicy
 from postroom.store import Kept
+from postroom.store.outcome import Dead, Retry
+from postroom.store.reserved_rows import AWAITS_VERSION
 from postroom.stores.postgresql import PostgresqlStore
 from postroom.stores.sqlite import SqliteStore
 from tests.compat.instance import transactions

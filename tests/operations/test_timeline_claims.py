@@ -9,8 +9,8 @@ import pytest
 from postroom._internal.clock import to_micros
 from postroom.errors import InvalidOperation, StoreError
 from postroom.operations import Selection
-from postroom.outcome import Dead
 from postroom.store import Failure
+from postroom.store.outcome import Dead
 from tests.operations.system import ACTOR
 from tests.support.timelines import consumer_in, kinds, own_consumer, states, write
 

@@ -10,8 +10,8 @@ from postroom import Message, Postroom, Route, Settings
 from postroom._internal.clock import to_micros
 from postroom.connections import run, sqlite3_transactions
 from postroom.errors import BrokerUnavailable, DuplicateRisk
-from postroom.outcome import Dead
 from postroom.settings import Retention
+from postroom.store.outcome import Dead
 from tests.operations.system import ACTOR, DAY, recent
 from tests.support.waiting import until
 

@@ -5,10 +5,10 @@ from collections.abc import Collection, Sequence
 from datetime import datetime
 
 from postroom.errors import BrokerError, OutcomeUnknown, RefusedForGood, RefusedForNow
-from postroom.lane import Lane, lane_of
 from postroom.message import Entry, Message, State
-from postroom.outcome import Settled
 from postroom.store import Query, Store
+from postroom.store.lane import Lane, lane_of
+from postroom.store.outcome import Settled
 from postroom.testing.clock import ManualClock
 from postroom.testing.scripted import ScriptedBroker
 from tests.properties.process import LEASE, RENEWAL, Process

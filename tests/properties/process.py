@@ -9,12 +9,12 @@ from typing import Any, Literal, Protocol, cast
 from postroom.broker import Broker
 from postroom.errors import BrokerError
 from postroom.events import Event
-from postroom.lane import Lane
 from postroom.message import Entry, Message
-from postroom.outcome import Settled
 from postroom.relay import Relay, RelayBroker, RelayOptions, Step
 from postroom.route import Routes
 from postroom.store import Store
+from postroom.store.lane import Lane
+from postroom.store.outcome import Settled
 from postroom.testing.clock import ManualClock
 
 LEASE = timedelta(seconds=15)

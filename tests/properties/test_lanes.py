@@ -8,7 +8,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from postroom.lane import LANES, Lane, lane_of
+from postroom.store.lane import LANES, Lane, lane_of
 
 VECTORS = json.loads(
     (Path(__file__).parents[2] / "docs" / "lane-vectors.json").read_text(encoding="utf-8")

@@ -18,14 +18,14 @@ from postroom.errors import (
     RefusedForNow,
     SchemaMismatch,
 )
-from postroom.lane import Lane
 from postroom.message import Entry, State
-from postroom.outcome import Sent, Settled
 from postroom.relay.dispatcher import Dispatcher
 from postroom.relay.in_flight import Batch, InFlight
 from postroom.relay.leases import LaneLeases
 from postroom.relay.publisher import BatchPublisher, EntryResult
 from postroom.relay.results import ResultClassifier, Step
+from postroom.store.lane import Lane
+from postroom.store.outcome import Sent, Settled
 from postroom.stores.memory import leases as memory_lanes
 from postroom.stores.memory import store as memory_store
 from postroom.stores.memory.tables import Tables, applied

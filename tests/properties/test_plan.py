@@ -6,9 +6,9 @@ from itertools import count
 from hypothesis import given
 from hypothesis import strategies as st
 
-from postroom.lane import lane_of
 from postroom.message import Entry, Message, State
 from postroom.relay.plan import Plan, plan
+from postroom.store.lane import lane_of
 
 NOW = datetime(2030, 1, 1, tzinfo=UTC)
 

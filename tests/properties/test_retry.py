@@ -6,8 +6,8 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from postroom.outcome import Dead, Retry
 from postroom.retry import Backoff, RetryPolicy
+from postroom.store.outcome import Dead, Retry
 
 seconds = st.floats(min_value=0.001, max_value=10_000)
 attempts = st.integers(min_value=1, max_value=10_000)

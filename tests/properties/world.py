@@ -6,7 +6,7 @@ from contextlib import suppress
 from datetime import timedelta
 from typing import Any
 
-from postroom.desk import Desk
+from postroom.desk.desk import Desk
 from postroom.errors import StoreUnavailable
 from postroom.message import Entry, State
 from postroom.outbox import SyncOutbox

@@ -10,9 +10,9 @@ import pytest
 
 from postroom import events
 from postroom.errors import BrokerError, StoreUnavailable
-from postroom.lane import Lane
 from postroom.message import Entry, Message, State
 from postroom.relay import Relay, RelayOptions
+from postroom.store.lane import Lane
 from postroom.stores.memory import MemoryStore
 from postroom.testing.clock import ManualClock
 from postroom.testing.scripted import ScriptedBroker

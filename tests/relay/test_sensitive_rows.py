@@ -7,11 +7,11 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from postroom import events
-from postroom.abilities.external import check_message
 from postroom.errors import InvalidMessage, StoreUnavailable
 from postroom.message import SENSITIVE, Entry, State, is_sensitive
-from postroom.outcome import Dead, Retry, Sent, Settled
 from postroom.relay.sensitive import settle_calls
+from postroom.store.external import check_message
+from postroom.store.outcome import Dead, Retry, Sent, Settled
 from tests.relay.conftest import note
 
 OUTCOMES = (Sent(), Dead("broken", blocks=False), Retry(timedelta(1), "later"))

@@ -11,11 +11,11 @@ from postroom._internal.clock import SystemClock
 from postroom._observers import Observers
 from postroom.brokers.memory import MemoryBroker
 from postroom.errors import RefusedForNow
-from postroom.lane import LANES, lane_of
 from postroom.relay import RelayOptions
 from postroom.relay.dispatcher import Dispatcher
 from postroom.relay.leases import LaneLeases
 from postroom.store import Addressed
+from postroom.store.lane import LANES, lane_of
 from postroom.stores.memory import MemoryStore
 from postroom.testing.clock import ManualClock
 

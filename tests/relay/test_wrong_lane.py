@@ -6,7 +6,7 @@ import pytest
 import sqlalchemy as sa
 
 from postroom import Postroom, Query, State
-from postroom.desk import Desk
+from postroom.desk.desk import Desk
 from tests.support.postgresql import database
 from tests.support.servers import needed, postgresql_servers
 from tests.support.waiting import until

@@ -7,7 +7,7 @@ from datetime import timedelta
 import pytest
 
 from postroom.checks import store as store_checks
-from postroom.desk import Desk
+from postroom.desk.desk import Desk
 from postroom.settings import Retention
 from postroom.store import Failure
 from postroom.testing.conformance.stage import SECOND, StoreHooks, series

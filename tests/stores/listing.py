@@ -6,8 +6,8 @@ from postroom import Postroom, Settings
 from postroom.message import State
 from postroom.operations import Operations, Selection
 from postroom.operations.lists import Lists
-from postroom.outcome import Dead, Retry
 from postroom.store import Kept, Query
+from postroom.store.outcome import Dead, Retry
 from postroom.testing.conformance.stage import SECOND, dead, message, retry, sent
 
 

@@ -2,8 +2,8 @@
 
 import pytest
 
-from postroom.outcome import Dead
 from postroom.store import Kept, inbox_route
+from postroom.store.outcome import Dead
 from postroom.stores.polling.transaction import Transaction as PollingTransaction
 from postroom.stores.postgresql.transaction import Transaction as PostgresqlTransaction
 from postroom.stores.sqlite.dialect import SqliteTransaction

@@ -4,7 +4,7 @@ from collections import Counter
 
 import pytest
 
-from postroom.lane import LANES
+from postroom.store.lane import LANES
 from postroom.stores.balancing import share
 
 

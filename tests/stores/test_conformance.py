@@ -6,8 +6,8 @@ from contextlib import asynccontextmanager, closing
 from pathlib import Path
 
 from postroom._internal.clock import Clock
-from postroom.statement import Statement
 from postroom.store import Store
+from postroom.store.statement import Statement
 from postroom.stores.memory import MemoryStore
 from postroom.stores.sqlite import SqliteStore
 from postroom.testing.conformance.stage import Run

@@ -6,7 +6,7 @@ from itertools import count
 import pytest
 
 from postroom.errors import StoreUnavailable
-from postroom.lane import LANES
+from postroom.store.lane import LANES
 from postroom.stores.mysql import MysqlStore, Timeouts
 from postroom.stores.postgresql import PostgresqlStore
 from postroom.stores.postgresql.database import Patience

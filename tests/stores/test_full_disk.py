@@ -6,7 +6,7 @@ import pytest
 from asyncmy.errors import OperationalError
 
 from postroom import Postroom, Settings
-from postroom.desk import Desk
+from postroom.desk.desk import Desk
 from postroom.errors import StoreUnavailable
 from postroom.events import Warned
 from postroom.message import Message

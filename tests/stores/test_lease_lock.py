@@ -5,7 +5,7 @@ from contextlib import asynccontextmanager
 
 import pytest
 
-from postroom.lane import LANES
+from postroom.store.lane import LANES
 from postroom.stores.mysql import MysqlStore
 from postroom.stores.postgresql import PostgresqlStore
 from postroom.testing.clock import ManualClock

@@ -11,8 +11,8 @@ import pytest
 
 from postroom.errors import InvalidMessage, NoTransaction, StoreError
 from postroom.message import Message
-from postroom.statement import Statement
 from postroom.store import Addressed, Query
+from postroom.store.statement import Statement
 from postroom.stores.memory import MemoryStore, MemoryTransaction
 from postroom.testing.clock import ManualClock
 

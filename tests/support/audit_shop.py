@@ -8,8 +8,8 @@ import pytest
 
 from postroom import Message
 from postroom.connections import run, sqlite3_transactions
-from postroom.outcome import Dead, Retry
 from postroom.store import Kept
+from postroom.store.outcome import Dead, Retry
 from postroom.stores.sqlite import SqliteStore
 
 PARKED, WAITING = Dead("broken", blocks=True), Retry(delay=timedelta(days=1), error="later")

@@ -5,8 +5,8 @@ from datetime import timedelta
 
 from postroom import Consumer, Message, Postroom, Settings
 from postroom.connections import run, sqlite3_transactions
-from postroom.outcome import Dead
 from postroom.store import Kept
+from postroom.store.outcome import Dead
 from postroom.stores.sqlite import SqliteStore
 from tests.support import servers
 from tests.support.servers import needed

@@ -1,6 +1,6 @@
 """Fill PostgreSQL's tables, and inspect what a read covers."""
 
-from postroom.lane import Lane, lane_of
+from postroom.store.lane import Lane, lane_of
 from postroom.stores.postgresql import PostgresqlStore
 from tests.stores.explaining import nodes
 from tests.stores.postgresql.fixtures import Plant, StoreFixture, ids

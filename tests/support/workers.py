@@ -2,9 +2,9 @@
 
 from datetime import timedelta
 
-from postroom.abilities.workers import FinishedAttempt, RunningAttempt, Worker, fingerprint
 from postroom.connections import run
 from postroom.store import Kept, inbox_route
+from postroom.store.workers import FinishedAttempt, RunningAttempt, Worker, fingerprint
 
 ROUTE = inbox_route("tasks")
 

@@ -2,9 +2,9 @@
 
 from typing import NamedTuple
 
-from postroom.lane import lane_of
-from postroom.outcome import Dead
 from postroom.store import consumer_of, inbox_route
+from postroom.store.lane import lane_of
+from postroom.store.outcome import Dead
 from tests.sweep.checker import LEASE
 from tests.sweep.faults import process
 

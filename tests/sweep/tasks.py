@@ -9,7 +9,7 @@ from unittest.mock import patch
 
 from postroom._derived_ids import REPROCESS
 from postroom.message import REPLAY, State, made_at
-from postroom.outcome import Dead
+from postroom.store.outcome import Dead
 from tests.sweep.checker import MISSED_AFTER
 from tests.sweep.faults import process
 from tests.sweep.journal import Put, TickRead

@@ -12,7 +12,7 @@ from sqlalchemy.util import await_only, greenlet_spawn
 from postroom import connections, events
 from postroom.codecs import encode
 from postroom.consumer import Consumer, IgnoreStale, ParkGaps
-from postroom.desk import Desk
+from postroom.desk.desk import Desk
 from postroom.errors import BrokerError, StoreError
 from postroom.message import State, message
 from postroom.observe.health import Health

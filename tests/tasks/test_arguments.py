@@ -36,8 +36,8 @@ from sqlalchemy.orm import Session, make_transient_to_detached, registry
 from werkzeug.datastructures import MultiDict
 
 from postroom import Context, Message, Postroom
-from postroom.abilities.tasks import TICK
 from postroom.errors import InvalidMessage, SettingsError, Undecodable
+from postroom.store.tasks import TICK
 from postroom.testing.harness import Harness
 
 ID = UUID(int=7)

@@ -6,7 +6,7 @@ from datetime import timedelta
 import pytest
 
 from postroom import Inbox, Postroom, Query, Settings, State
-from postroom.desk import Desk
+from postroom.desk.desk import Desk
 from postroom.errors import DuplicateRisk, InvalidOperation
 from postroom.operations import Operations, ReplayControl, Selection
 from postroom.operations.changes.change import reporting_risks

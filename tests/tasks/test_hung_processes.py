@@ -11,8 +11,8 @@ import psutil
 import pytest
 
 from postroom import Query, State
-from postroom.abilities.workers import HandOver
 from postroom.drivers import open_store
+from postroom.store.workers import HandOver
 from tests.support.stopping import COMMAND, is_running, pids
 from tests.support.waiting import until
 from tests.tasks.conftest import engine_url

@@ -11,11 +11,11 @@ import pytest
 
 from postroom import Postroom, Query
 from postroom._observers import Observers
-from postroom.abilities.tasks import TICK
 from postroom.consumer.scheduler import Scheduler
 from postroom.consumer.task_lookup import is_declared_by
 from postroom.errors import SettingsError, UnknownType
 from postroom.operations import Operations, Search, Selection
+from postroom.store.tasks import TICK
 from postroom.testing.harness import Harness
 from tests.support.waiting import until
 

@@ -19,15 +19,15 @@ from fastapi.concurrency import run_in_threadpool
 from sqlalchemy import event, text
 
 from postroom import Message, Postroom, RetryPolicy, Settings, State
-from postroom.abilities.reserved_rows import notes_id
-from postroom.abilities.workers import HandOver, fingerprint, running_in
 from postroom.cli.worker_limits import WorkerLimits
 from postroom.connections import tracked_threads
 from postroom.consumer.attempts import calls, stopping
 from postroom.consumer.attempts.handler_threads import HandlerEnded
-from postroom.lane import lane_of
 from postroom.operations import Operations
 from postroom.process import replacement
+from postroom.store.lane import lane_of
+from postroom.store.reserved_rows import notes_id
+from postroom.store.workers import HandOver, fingerprint, running_in
 from postroom.stores.memory import MemoryStore
 from postroom.stores.sql import workers as sql_workers
 from postroom.stores.sql.store import SqlStore

@@ -11,7 +11,6 @@ from rich.console import Console as Terminal
 
 from postroom import Postroom, Query, Settings
 from postroom._observers import Observers
-from postroom.abilities.tasks import TICK
 from postroom.cli.outbox_runs import consume_outbox
 from postroom.cli.run_until import RunUntil
 from postroom.cli.views.status import status_document, tables
@@ -20,6 +19,7 @@ from postroom.drivers import open_store
 from postroom.errors import SchemaMismatch
 from postroom.events import Warned
 from postroom.operations import Operations
+from postroom.store.tasks import TICK
 from postroom.stores.memory import MemoryStore
 from postroom.testing.clock import ManualClock
 from postroom.web import Console, User

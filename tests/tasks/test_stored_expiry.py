@@ -6,8 +6,8 @@ import pytest
 
 from postroom import Message, Query
 from postroom.connections import run
-from postroom.outcome import Retry
 from postroom.store import Kept
+from postroom.store.outcome import Retry
 from tests.support.tasks import application
 from tests.tasks.conftest import engine_url
 

@@ -8,7 +8,7 @@ import pytest
 
 from postroom import Query, State
 from postroom.errors import StoreUnavailable
-from postroom.outcome import Dead, Retry
+from postroom.store.outcome import Dead, Retry
 from postroom.web.pages import actions
 from tests.operations.system import DAY
 from tests.support.dead_letters import named

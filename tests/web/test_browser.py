@@ -6,7 +6,7 @@ import pytest
 from playwright.async_api import expect
 
 from postroom import Query, State
-from postroom.desk import Desk
+from postroom.desk.desk import Desk
 from postroom.web.demo import running_shop
 from tests.support.browser import browsing
 from tests.web.visitor import LISTS

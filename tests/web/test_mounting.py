@@ -10,8 +10,8 @@ from starlette.routing import Mount
 
 from postroom import Message, Outboxes, Postroom, Settings
 from postroom.connections import run, sqlite3_transactions
-from postroom.outcome import Dead
 from postroom.store import Kept
+from postroom.store.outcome import Dead
 from tests.support.asgi import TestClient
 from tests.support.manual import blocks
 from tests.web.visitor import console_of, visiting

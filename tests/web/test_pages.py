@@ -10,13 +10,13 @@ import pytest
 
 from postroom import Message, Postroom, Settings
 from postroom.codecs import encode
-from postroom.desk import Desk
+from postroom.desk.desk import Desk
 from postroom.errors import BrokerUnavailable, StoreUnavailable
 from postroom.operations import Selection
 from postroom.operations.payloads import Payload
 from postroom.operations.status import history, reader
-from postroom.outcome import Dead, Retry
 from postroom.store import Failure, Kept
+from postroom.store.outcome import Dead, Retry
 from postroom.web import charts
 from tests.operations.system import DAY
 from tests.support.dead_letters import named, reject

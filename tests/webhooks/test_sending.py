@@ -15,10 +15,10 @@ from standardwebhooks import Webhook
 
 from postroom import Query, RetryAfter, RetryPolicy, Settings, State
 from postroom.consumer.derived import failure_policy
-from postroom.desk import Desk
+from postroom.desk.desk import Desk
 from postroom.errors import HandlerTimeout, InvalidMessage, SettingsError
 from postroom.operations import Operations
-from postroom.outcome import Dead
+from postroom.store.outcome import Dead
 from postroom.testing.clock import ManualClock
 from postroom.webhooks import Endpoint, WebhookSender
 from postroom.webhooks.errors import WebhookFailed

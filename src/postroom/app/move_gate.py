@@ -13,13 +13,13 @@ from typing import Literal
 
 from postroom import events
 from postroom._observers import Observers
-from postroom.abilities.optional import Abilities
 from postroom.broker import Broker
 from postroom.checks.takeovers import awaited_move, moved_handlers
 from postroom.consumer import Consumer
 from postroom.errors import StoreError, StoreUnavailable
 from postroom.relay.pauses import PauseState
 from postroom.store import MAX_PAUSE_REASON, Pause, Store, inbox_route
+from postroom.store.optional import Abilities
 
 _POLL = timedelta(seconds=1)
 _ACTOR = "postroom"

@@ -12,7 +12,6 @@ from typing import TYPE_CHECKING, Self
 from weakref import WeakKeyDictionary
 
 from postroom._observers import Observers, Subscribers, naming
-from postroom.abilities.external import unsupported
 from postroom.broker import Broker, Introduced
 from postroom.connections.sqlstates import is_transient
 from postroom.connections.tenants import register_outbox
@@ -28,10 +27,11 @@ from postroom.retry import Backoff
 from postroom.route import DEFAULT_BROKER, Routes, introduce_routes
 from postroom.settings import Settings, require_broker
 from postroom.store import Store, Writer
+from postroom.store.external import unsupported
 
 if TYPE_CHECKING:
     from postroom.checks.finding import Finding
-    from postroom.desk import Desk
+    from postroom.desk.desk import Desk
     from postroom.sessions.database import Database
     from postroom.sessions.outbox import SessionOutbox
 

@@ -7,8 +7,8 @@ from datetime import timedelta
 from functools import partial
 
 import postroom.consumer.runtime  # noqa: F401 - before a relay runs, which a later import would block
+from postroom._gap_log import accepted_losses
 from postroom._internal.tasks import cancel_until_done, task_group, unless_stopped
-from postroom.abilities.gap_log import accepted_losses
 from postroom.app.move_gate import MoveGate
 from postroom.app.no_broker import NoBroker
 from postroom.app.resources import Resources

@@ -5,8 +5,8 @@ from dataclasses import replace
 from typing import NamedTuple, Protocol, runtime_checkable
 
 from postroom.broker import QueueStatus
-from postroom.lane import LANES, lane_of
 from postroom.message import Message
+from postroom.store.lane import LANES, lane_of
 
 MAX_PARTITIONS = LANES
 """A partition is a set of lanes, so there cannot be more."""

@@ -17,7 +17,15 @@ from datetime import datetime, timedelta
 
 from postroom._internal.redact import redacted
 from postroom._internal.store_clock import StoreClock
-from postroom.abilities.external import (
+from postroom.broker import APPLY, Broker
+from postroom.checks.backlog import DrainCheck
+from postroom.checks.finding import Finding
+from postroom.desk.desk import Desk
+from postroom.errors import BrokerError, RefusedForNow
+from postroom.events import Observer, Warned
+from postroom.route import DEFAULT_BROKER, Routes
+from postroom.store import Store
+from postroom.store.external import (
     OPT_OUT,
     RESTORED,
     STALL,
@@ -26,14 +34,6 @@ from postroom.abilities.external import (
     Scannable,
     Unverified,
 )
-from postroom.broker import APPLY, Broker
-from postroom.checks.backlog import DrainCheck
-from postroom.checks.finding import Finding
-from postroom.desk import Desk
-from postroom.errors import BrokerError, RefusedForNow
-from postroom.events import Observer, Warned
-from postroom.route import DEFAULT_BROKER, Routes
-from postroom.store import Store
 
 _CLOCK_SKEW = timedelta(minutes=5)
 """How far the clock that stamps the records may be behind the database's."""

@@ -10,16 +10,16 @@ from collections.abc import AsyncIterator
 from datetime import UTC, datetime, timedelta
 
 from postroom._internal.clock import span
-from postroom.abilities.external import Replicating, ReplicationStatus, is_external
-from postroom.abilities.optional import Abilities
 from postroom.broker import Broker
 from postroom.checks.finding import Finding, from_driver
-from postroom.desk import longer_retentions
+from postroom.desk.desk import longer_retentions
 from postroom.drivers import file_of
 from postroom.message import State
 from postroom.route import Routes
 from postroom.settings import Retention
 from postroom.store import InboxStatus, Query, Store
+from postroom.store.external import Replicating, ReplicationStatus, is_external
+from postroom.store.optional import Abilities
 from postroom.stores.ddl import LATEST
 from postroom.stores.sql.migrations import ALEMBIC_GUIDE
 from postroom.stores.sql.store import SqlStore

@@ -18,16 +18,16 @@ from typing import NamedTuple
 
 from postroom._internal import shell
 from postroom._internal.patterns import is_pattern, matches_pattern
-from postroom.abilities.audit_reader import AuditReader
-from postroom.abilities.optional import Abilities
-from postroom.abilities.type_history import type_histories
-from postroom.abilities.workers import TypeHistory, Worker
 from postroom.broker import Broker, Rewindable, UnlimitedRetention
 from postroom.checks.finding import Finding
 from postroom.consumer import Consumer
+from postroom.consumer.type_history import type_histories
 from postroom.errors import StoreError, UnknownType
 from postroom.route import retyped, task_name, type_title
 from postroom.store import AuditRecord, Store
+from postroom.store.audit_reader import AuditReader
+from postroom.store.optional import Abilities
+from postroom.store.workers import TypeHistory, Worker
 
 MOVE, RETIRE, START_ANEW = "move", "retire", "start-anew"
 """The actions of audit records: a finished move, a retirement, and a resume in place of a move."""

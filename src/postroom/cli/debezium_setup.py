@@ -5,17 +5,17 @@ import re
 from contextlib import suppress
 from typing import Any
 
-from postroom.abilities.external import (
+from postroom.app import Postroom
+from postroom.checks.finding import Finding
+from postroom.checks.published import Comparison, Verifier
+from postroom.errors import OperationError, SettingsError, StoreError
+from postroom.store.external import (
     LOG_RECORD_HEADER,
     OPT_OUT,
     RESTORED,
     Replicating,
     ReplicationSource,
 )
-from postroom.app import Postroom
-from postroom.checks.finding import Finding
-from postroom.checks.published import Comparison, Verifier
-from postroom.errors import OperationError, SettingsError, StoreError
 
 PASSWORD = "${env:DEBEZIUM_PASSWORD}"  # noqa: S105 - a reference that Kafka Connect resolves
 _POLL_INTERVAL = 0.25

@@ -19,10 +19,10 @@ from rich.text import Text
 
 from postroom._internal.clock import span
 from postroom._internal.redact import redacted
-from postroom.abilities.external import error_of
 from postroom.message import Entry, Message
 from postroom.operations.notices import with_outbox_option
 from postroom.operations.payloads import MAX_INDENTED, Payload
+from postroom.store.external import error_of
 
 _UNLIMITED_WIDTH = 100_000
 """The width when the output is not a terminal, so that piped lines are not wrapped."""

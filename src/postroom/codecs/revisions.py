@@ -4,7 +4,6 @@ import re
 from functools import cache
 from typing import Any, get_origin
 
-from postroom.abilities.reserved_rows import NO_CLASS
 from postroom.errors import Undecodable, UnknownType
 from postroom.message import (
     Message,
@@ -15,6 +14,7 @@ from postroom.message import (
     message_type,
     upcasters,
 )
+from postroom.store.reserved_rows import NO_CLASS
 
 REVISION = "postroom-revision"
 """The header with the payload's revision; without it, the revision is 1."""

@@ -19,7 +19,7 @@ from postroom.connections.protocols import (
     PyodbcConnection,
     SqliteConnection,
 )
-from postroom.statement import Statement
+from postroom.store.statement import Statement
 
 if TYPE_CHECKING:
     from postroom.connections.aiosqlite import aiosqlite_transactions

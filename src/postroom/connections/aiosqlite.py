@@ -14,7 +14,7 @@ from postroom.connections.protocols import AsyncSqliteConnection
 from postroom.connections.sqlite import BATCH, BEGIN, CLOSED, NOT_BEGUN
 from postroom.errors import NoTransaction
 from postroom.process.forks import Forkable, check
-from postroom.statement import Statement
+from postroom.store.statement import Statement
 
 if TYPE_CHECKING:
     import aiosqlite

@@ -19,7 +19,7 @@ from postroom.connections.protocols import AsyncpgConnection
 from postroom.connections.session_state import take_change, watch_roles
 from postroom.connections.sqlite import CLOSED
 from postroom.errors import NoTransaction, SettingsError, StoreUnavailable
-from postroom.statement import Statement
+from postroom.store.statement import Statement
 
 if TYPE_CHECKING:
     import asyncpg

@@ -13,7 +13,7 @@ from postroom.connections.savepoints import ENDED, savepoint
 from postroom.connections.sqlstates import UNIQUE_VIOLATION
 from postroom.connections.transaction import JoinedTransaction
 from postroom.errors import SchemaMismatch
-from postroom.statement import Statement
+from postroom.store.statement import Statement
 
 _CONFLICTS = ("40001", "40P01")
 """PostgreSQL's codes for a row that is newer than the snapshot, and for a deadlock."""

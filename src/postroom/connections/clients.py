@@ -13,7 +13,7 @@ from postroom.connections.at_once import AtOnce, Awaited
 from postroom.connections.detect import client_name
 from postroom.connections.savepoints import savepoint
 from postroom.errors import NoTransaction, PutRefused
-from postroom.statement import Statement
+from postroom.store.statement import Statement
 
 
 class OwnTransaction(Protocol):

@@ -44,8 +44,8 @@ from postroom.connections.sqlite import CLOSED
 from postroom.connections.steps import SavepointSql, savepoint_name
 from postroom.connections.transaction import JoinedTransaction
 from postroom.errors import NoTransaction
-from postroom.statement import Executor, Statement
 from postroom.store import Writer, driver_of
+from postroom.store.statement import Executor, Statement
 
 _ITERATIONS = "scram_iterations"
 _READ_ONLY = "default_transaction_read_only"

@@ -30,7 +30,7 @@ from postroom.connections.redaction import redact_error
 from postroom.connections.sqlite import CLOSED, WriterQueue, releasing
 from postroom.connections.steps import Result, Steps
 from postroom.errors import NoTransaction, PutRefused, SettingsError, StoreUnavailable
-from postroom.statement import Row, Statement
+from postroom.store.statement import Row, Statement
 
 VENDORS = ("sqlite", "postgresql", "mysql")
 """The supported values of a connection's `vendor`, which are also the names of their stores."""

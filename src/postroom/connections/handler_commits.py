@@ -24,7 +24,7 @@ from postroom.connections.detect import client_name
 from postroom.connections.second_transactions import running_handler
 from postroom.connections.steps import savepoint_name
 from postroom.connections.transaction import JoinedTransaction, join
-from postroom.statement import Statement
+from postroom.store.statement import Statement
 
 _LEFT_ALONE = ("django", "asyncpg", "own")
 

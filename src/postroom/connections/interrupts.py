@@ -20,7 +20,7 @@ from postroom.connections.detect import client_name, unwrapped
 from postroom.connections.outages import wrong_server
 from postroom.connections.sqlite import release_writer_lock
 from postroom.connections.transaction import JoinedTransaction
-from postroom.statement import Statement
+from postroom.store.statement import Statement
 
 _BLOCKED = 0.1
 """Seconds after which a SQLite connection counts as busy with a long statement."""

@@ -13,7 +13,7 @@ from postroom.connections.outages import FAILED, FailedTransaction
 from postroom.connections.paramstyle import positional, translate
 from postroom.connections.steps import Execute, Result, SavepointSql, Steps
 from postroom.errors import NoTransaction
-from postroom.statement import Row, Statement
+from postroom.store.statement import Row, Statement
 
 STATE = """\
 declare @begun int;

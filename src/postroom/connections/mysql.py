@@ -23,7 +23,7 @@ from postroom.connections.paramstyle import positional
 from postroom.connections.sqlite import CLOSED
 from postroom.connections.steps import Execute, Result, SavepointSql, Steps
 from postroom.errors import NoTransaction, PutRefused
-from postroom.statement import Row, Statement
+from postroom.store.statement import Row, Statement
 
 SAVEPOINTS = SavepointSql("SAVEPOINT {}", "ROLLBACK TO SAVEPOINT {}", "RELEASE SAVEPOINT {}")
 

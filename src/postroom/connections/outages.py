@@ -15,7 +15,6 @@ from collections.abc import Iterator
 from traceback import walk_tb
 from typing import Any
 
-from postroom.abilities.failover import OtherServerError
 from postroom.connections import mssql_errors, mysql_errors
 from postroom.connections.logins import (
     NOT_REACHED,
@@ -38,7 +37,8 @@ from postroom.connections.sqlstates import (
     wrapped_by,
 )
 from postroom.errors import NoTransaction, StoreUnavailable
-from postroom.statement import Statement
+from postroom.store.failover import OtherServerError
+from postroom.store.statement import Statement
 
 FAILED = (
     "an earlier statement of the transaction failed, so the database ignores all later ones; roll "

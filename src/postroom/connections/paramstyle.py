@@ -6,7 +6,7 @@ from functools import lru_cache
 from operator import itemgetter
 from typing import Any
 
-from postroom.statement import Row, Statement
+from postroom.store.statement import Row, Statement
 
 # Text that must not change is matched first: string literals, quoted names, comments, casts.
 _TOKENS = re.compile(

@@ -14,7 +14,7 @@ from postroom.connections.paramstyle import bind
 from postroom.connections.protocols import AsyncPsycopgConnection, PsycopgConnection
 from postroom.connections.sqlite import CLOSED
 from postroom.errors import NoTransaction, StoreUnavailable
-from postroom.statement import Statement
+from postroom.store.statement import Statement
 
 IDLE = 0
 IN_TRANSACTION = 2

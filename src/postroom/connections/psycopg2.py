@@ -9,7 +9,7 @@ from postroom.connections.paramstyle import bind
 from postroom.connections.psycopg import IDLE, IN_ERROR, IN_TRANSACTION, UNKNOWN
 from postroom.connections.sqlite import CLOSED
 from postroom.errors import NoTransaction
-from postroom.statement import Statement
+from postroom.store.statement import Statement
 
 _NOT_BEGUN = (
     "the psycopg2 connection is not in a transaction; write the business data first, so that the "

@@ -5,7 +5,7 @@ from contextlib import asynccontextmanager
 from itertools import cycle
 from typing import Any
 
-from postroom.statement import Statement
+from postroom.store.statement import Statement
 
 # Names rotate, so that if two savepoints overlap by mistake, the second does not end the first. A
 # few names are enough, and keep the clients' statement caches small.

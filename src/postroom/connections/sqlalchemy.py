@@ -28,7 +28,7 @@ from postroom.connections.psycopg import IN_ERROR, IN_TRANSACTION
 from postroom.connections.savepoints import ENDED
 from postroom.connections.sqlstates import IN_FAILED_TRANSACTION
 from postroom.errors import NoTransaction, PutRefused
-from postroom.statement import Statement
+from postroom.store.statement import Statement
 
 Caller = Connection | Session | scoped_session[Any]
 AsyncCaller = AsyncConnection | AsyncSession | async_scoped_session[Any]

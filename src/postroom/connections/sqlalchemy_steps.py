@@ -17,7 +17,7 @@ from postroom.connections.paramstyle import positional
 from postroom.connections.sqlalchemy_sessions import INTERNAL
 from postroom.connections.steps import Result, Steps
 from postroom.errors import PutRefused
-from postroom.statement import Row, Statement
+from postroom.store.statement import Row, Statement
 
 _MYSQL = ("pymysql", "mysqldb", "asyncmy", "aiomysql")
 DRIVERS = {"mysql": _MYSQL, "mariadb": _MYSQL, "mssql": ("pymssql", "pyodbc")}

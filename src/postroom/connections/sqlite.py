@@ -17,7 +17,7 @@ from postroom.connections.detect import unwrapped
 from postroom.connections.protocols import SqliteConnection
 from postroom.errors import NoTransaction
 from postroom.process.forks import FileId, Forkable, InheritedTransaction, check, file_id_of
-from postroom.statement import Statement
+from postroom.store.statement import Statement
 
 BATCH = "postroom_batch"
 """The savepoint that makes a multi-row statement atomic."""

@@ -11,7 +11,7 @@ from typing import Any, NamedTuple
 
 from postroom.connections.outages import duplicate
 from postroom.connections.savepoints import ENDED
-from postroom.statement import Row, Statement
+from postroom.store.statement import Row, Statement
 
 
 class Result(NamedTuple):

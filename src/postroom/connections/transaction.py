@@ -14,7 +14,7 @@ from postroom.connections.clients import (
 )
 from postroom.connections.detect import unwrapped
 from postroom.errors import NoTransaction
-from postroom.statement import Statement
+from postroom.store.statement import Statement
 
 _NOT_BEGUN = (
     "the inbox needs an open transaction, so that its row commits together with the effect; open "

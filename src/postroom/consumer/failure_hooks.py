@@ -3,13 +3,13 @@
 import re
 from uuid import UUID, uuid5
 
-from postroom.abilities.tasks import TICK, DeadWithHook
 from postroom.chain import CAUSATION, caused_by, chained, keeping_chain_headers
 from postroom.consumer.task_rules import ERROR, HOOK_SUFFIX
 from postroom.message import Limits, Message
-from postroom.outcome import Dead
 from postroom.route import task_name
 from postroom.store import Kept
+from postroom.store.outcome import Dead
+from postroom.store.tasks import TICK, DeadWithHook
 
 CALL_KEY = "task-key"
 """The header with the call's key. A hook has no key, because its dead call may block that."""

@@ -14,8 +14,6 @@ from typing import Literal
 from postroom._internal.redact import without_credentials
 from postroom._internal.sensitive_errors import has_hidden_text, hide_text
 from postroom._printable import printable
-from postroom.abilities.reserved_rows import CANCELLED_BY, LEASE_LOST
-from postroom.abilities.tasks import TICK
 from postroom.codecs.revisions import UnknownRevision
 from postroom.connections.commit_guard import EndedByHandler
 from postroom.connections.outages import caused_by_setup, outage
@@ -38,8 +36,10 @@ from postroom.errors import (
 )
 from postroom.events import DeadLettered, HandlerFailed, Skipped, SkipReason, Stored, Warned
 from postroom.message import Message, is_sensitive
-from postroom.outcome import Dead, Retry
 from postroom.retry import DEFAULT_RETRY, SHORT_RETRY, RetryAfter, RetryPolicy
+from postroom.store.outcome import Dead, Retry
+from postroom.store.reserved_rows import CANCELLED_BY, LEASE_LOST
+from postroom.store.tasks import TICK
 
 _UNCOUNTED_RETRY_DELAY = timedelta(seconds=2)
 """The delay before an uncounted retry."""

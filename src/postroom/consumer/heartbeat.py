@@ -23,23 +23,23 @@ from zlib import crc32
 from postroom._internal.clock import aligned
 from postroom._internal.redact import without_credentials
 from postroom._printable import printable
-from postroom.abilities.skip_advice import ENOUGH, Advice, skip_advice
-from postroom.abilities.type_history import type_histories
-from postroom.abilities.workers import (
-    RecordsWorkers,
-    RunningAttempt,
-    TypeHistory,
-    Worker,
-    fingerprint,
-)
 from postroom.consumer.attempts.bottleneck import UsageWindow, find_bottleneck
 from postroom.consumer.attempts.request import Attempt
 from postroom.consumer.attempts.shared import SharedParts
 from postroom.consumer.attempts.stats import moments
 from postroom.consumer.concurrency import runs_in_sequence, slot_count
 from postroom.consumer.failures import CancelledByRequest, reason_of, warning
+from postroom.consumer.skip_advice import ENOUGH, Advice, skip_advice
+from postroom.consumer.type_history import type_histories
 from postroom.errors import StoreUnavailable
 from postroom.store import Store
+from postroom.store.workers import (
+    RecordsWorkers,
+    RunningAttempt,
+    TypeHistory,
+    Worker,
+    fingerprint,
+)
 
 _WorkerState = Literal["running", "stopping", "stopped"]
 _RUNNING_TICKS = 2

@@ -9,7 +9,6 @@ from collections.abc import Mapping, Sequence
 from typing import Literal, NamedTuple
 
 from postroom._internal.patterns import is_pattern, matches_glob, matches_pattern
-from postroom.abilities.reserved_rows import NO_HANDLER
 from postroom.chain import DESTINATION
 from postroom.codecs.foreign import envelope_types
 from postroom.consumer.registration import Registration
@@ -17,6 +16,7 @@ from postroom.consumer.task_rules import MODULE, TaskRules
 from postroom.errors import SettingsError, UnknownType
 from postroom.message import Message, made_at
 from postroom.route import task_name
+from postroom.store.reserved_rows import NO_HANDLER
 
 MatchRule = Literal["task", "type", "only_handler", "envelope", "pattern", "topic", "destination"]
 

@@ -5,7 +5,7 @@ from datetime import timedelta
 from enum import StrEnum
 from typing import Literal
 
-from postroom.abilities.reserved_rows import LOCKED
+from postroom.store.reserved_rows import LOCKED
 
 Action = Literal["retry", "dead", "ignore", "pause"]
 """What to do about a handler's error.

@@ -6,8 +6,7 @@ from dataclasses import replace
 
 from postroom import events
 from postroom._internal.tasks import cancel_until_done, task_group
-from postroom.abilities.long_attempts import running_handlers
-from postroom.abilities.workers import RecordsWorkers
+from postroom._long_attempts import running_handlers
 from postroom.broker import Delivery, GapReporter, Subscriber
 from postroom.consumer.attempts.admission import Admission
 from postroom.consumer.attempts.shared import SharedParts
@@ -26,6 +25,7 @@ from postroom.consumer.result import Result
 from postroom.consumer.scheduler import Scheduler
 from postroom.consumer.stored.messages import StoredMessages, wait_for_stored_messages
 from postroom.consumer.stored.reidentification import Reidentification
+from postroom.store.workers import RecordsWorkers
 
 _STOP_TIMEOUT = 3.0
 """Seconds that a cancelled consumer has to finish a stop that was already under way."""

@@ -23,9 +23,6 @@ from typing import Protocol, cast
 
 from postroom._internal.tasks import wait_at_most
 from postroom._observers import Observers
-from postroom.abilities.optional import Abilities
-from postroom.abilities.tasks import RunsTasks, ScheduleRecord
-from postroom.abilities.workers import Worker
 from postroom.consumer import shared_schedules
 from postroom.consumer.failures import reason_of, warning
 from postroom.consumer.options import ConsumerOptions
@@ -36,6 +33,9 @@ from postroom.events import Warned
 from postroom.message import Entry, State
 from postroom.schedule import MISSED_AFTER, DueTicks, Schedule
 from postroom.store import Kept, Pausable, Pause, Query, Store, inbox_route, periodic_route
+from postroom.store.optional import Abilities
+from postroom.store.tasks import RunsTasks, ScheduleRecord
+from postroom.store.workers import Worker
 
 _SHORTEST_WAIT = timedelta(milliseconds=10)
 _UNUSED_WAIT = timedelta(minutes=5)

@@ -2,7 +2,7 @@
 
 from collections.abc import Iterable, Mapping
 
-from postroom.abilities.workers import Worker
+from postroom.store.workers import Worker
 
 Modules = Mapping[str, str | None]
 """The message types that one process handles, each with the module of its task."""

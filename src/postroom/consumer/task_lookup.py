@@ -15,9 +15,9 @@ import re
 from collections.abc import Collection, Iterable
 
 from postroom._printable import printable
-from postroom.abilities.tasks import TICK
 from postroom.consumer.task_rules import MODULE, TaskRules
 from postroom.message import Message
+from postroom.store.tasks import TICK
 
 failed_apps: set[str] = set()
 """The Django apps whose `tasks` module this process has failed to import."""

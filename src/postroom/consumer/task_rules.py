@@ -8,12 +8,12 @@ from typing import Any
 from uuid import UUID, uuid5
 
 from postroom._internal.clock import to_micros
-from postroom.abilities.tasks import TICK, ScheduleRecord
 from postroom.consumer.result import Action
 from postroom.message import SENSITIVE, Message
 from postroom.retry import RetryPolicy
 from postroom.route import local_type
 from postroom.schedule import Missed, Schedule
+from postroom.store.tasks import TICK, ScheduleRecord
 
 ERROR = "task-error"
 """The header with the last error, on the message for a failed task's hook."""

@@ -15,13 +15,13 @@ from postroom._internal.cache import BoundedCache
 from postroom._internal.clock import check_span
 from postroom._internal.durations import convert_durations
 from postroom._printable import printable
-from postroom.abilities.reserved_rows import AWAITS_VERSION
 from postroom.connections.transaction import JoinedTransaction
 from postroom.consumer.registration import DEFAULT_VERSION, Registration
 from postroom.errors import SettingsError
 from postroom.message import Message
-from postroom.outcome import Retry
 from postroom.store import Writer
+from postroom.store.outcome import Retry
+from postroom.store.reserved_rows import AWAITS_VERSION
 
 FIRST_GAP_RETRY = timedelta(milliseconds=250)
 """The delay before the first retry of a message that waits for the previous version."""

@@ -16,7 +16,7 @@ from datetime import timedelta
 from functools import partial
 from typing import Any
 
-from postroom.desk import Desk
+from postroom.desk.desk import Desk
 from postroom.lab import inspection, shop
 from postroom.lab.async_helpers import connected
 from postroom.lab.brokers.base import LEASE

@@ -14,9 +14,9 @@ from datetime import UTC, datetime, timedelta
 from postroom import events
 from postroom._internal.redact import without_credentials
 from postroom._internal.tasks import wait_at_most
-from postroom.abilities.reserved_rows import notes_id
 from postroom.errors import StoreUnavailable
 from postroom.store import Failure, FailureLog, Store, Writer, inbox_route
+from postroom.store.reserved_rows import notes_id
 
 _MAX_QUEUED = 10_000
 _BATCH = 500

@@ -13,7 +13,7 @@ from typing import Any
 from postroom import events
 from postroom._internal.durations import DEFAULT_LIMIT
 from postroom._internal.redact import redacted
-from postroom.abilities.long_attempts import (
+from postroom._long_attempts import (
     LONG,
     ReadHandlers,
     RunningHandler,

@@ -18,8 +18,8 @@ from postroom._internal.skips import TypeLabels
 from postroom._observers import has_sensitive_message
 from postroom.chain import trace_of
 from postroom.connections.redaction import redact_error
-from postroom.lane import Lane
 from postroom.message import Entry, Message
+from postroom.store.lane import Lane
 
 Field = str | int | float | bool | None | Sequence[str]
 

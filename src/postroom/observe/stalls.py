@@ -17,10 +17,10 @@ from secrets import token_hex
 from typing import NamedTuple
 
 from postroom._internal.clock import aligned
-from postroom.abilities.optional import Abilities
-from postroom.abilities.reserved_rows import StallReport, stalls_id
 from postroom.errors import StoreError
 from postroom.store import FailureLog, Store, Writer
+from postroom.store.optional import Abilities
+from postroom.store.reserved_rows import StallReport, stalls_id
 
 WATCH = 6.0
 """Seconds for which a backlog must not move to be stalled; a slow handler is reported in five."""

@@ -5,11 +5,11 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from datetime import datetime, timedelta
 
-from postroom.abilities.workers import HandlerStats, Worker
 from postroom.errors import StoreError
 from postroom.operations.sources import Database, Sources
 from postroom.operations.status.model import UNSENT
 from postroom.store import Query, inbox_route
+from postroom.store.workers import HandlerStats, Worker
 
 MAX_COUNTED = 5000
 """How many rows of each state are read for a consumer's backlog."""

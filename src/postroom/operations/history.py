@@ -9,15 +9,15 @@ from datetime import UTC, datetime, timedelta
 from typing import Any, NamedTuple
 
 from postroom._internal.clock import to_micros
-from postroom.abilities.audit_reader import AuditReader
-from postroom.abilities.optional import Abilities
-from postroom.abilities.reconciling import SentRow
-from postroom.abilities.reserved_rows import PruneRecord
-from postroom.abilities.store_extensions import POSITIONS_KEPT
-from postroom.abilities.type_history import INBOX_PRECISION
 from postroom.consumer import Consumer
+from postroom.consumer.type_history import INBOX_PRECISION
 from postroom.operations.sources import Database, Sources
 from postroom.store import AuditRecord, Store, consumer_of
+from postroom.store.audit_reader import AuditReader
+from postroom.store.optional import Abilities
+from postroom.store.reconciling import SentRow
+from postroom.store.reserved_rows import PruneRecord
+from postroom.store.store_extensions import POSITIONS_KEPT
 
 _NEVER = datetime(1970, 1, 1, tzinfo=UTC)
 

@@ -12,11 +12,9 @@ from itertools import islice
 
 from postroom._internal.arguments import check_arguments
 from postroom._internal.clock import to_micros
-from postroom.abilities.browsing import Place
-from postroom.abilities.reserved_rows import prune_sentence
-from postroom.abilities.running_rows import is_handed_over
 from postroom.app import Postroom
 from postroom.consumer import Consumer
+from postroom.desk.running_rows import is_handed_over
 from postroom.errors import InvalidOperation
 from postroom.message import Entry, State
 from postroom.operations.dead.groups import DeadListing, dead_listing
@@ -37,6 +35,8 @@ from postroom.operations.selection import (
 from postroom.operations.sources import Database, Sources
 from postroom.operations.task_types import with_task_type
 from postroom.store import AuditRecord, Query, Store
+from postroom.store.browsing import Place
+from postroom.store.reserved_rows import prune_sentence
 
 __all__ = ["BlockedKey", "DeadListing", "Listing", "Lists"]
 

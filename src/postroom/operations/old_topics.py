@@ -8,7 +8,6 @@ from collections import Counter
 from collections.abc import AsyncIterator, Sequence
 from functools import lru_cache
 
-from postroom.abilities.reconciling import SentRow
 from postroom.checks.finding import Finding
 from postroom.checks.routes import unsent_rows
 from postroom.consumer import Consumer
@@ -19,6 +18,7 @@ from postroom.operations.groups import has_handler
 from postroom.operations.notices import counted
 from postroom.operations.sources import Sources
 from postroom.store import Query
+from postroom.store.reconciling import SentRow
 
 _GUIDE = "see docs/guides/changing.md#change-a-topic"
 

@@ -12,14 +12,14 @@ from dataclasses import replace
 from typing import NamedTuple
 
 from postroom._internal.clock import to_micros
-from postroom.abilities.optional import Abilities
-from postroom.abilities.reconciling import SentRow
 from postroom.errors import InvalidOperation
 from postroom.message import State
 from postroom.operations.history import AuditHistory
 from postroom.operations.notices import Notice
 from postroom.operations.selection import ALL, scan_rows
 from postroom.store import Query, consumer_of, inbox_route
+from postroom.store.optional import Abilities
+from postroom.store.reconciling import SentRow
 
 _PAGE = 500
 _SCAN = 20_000

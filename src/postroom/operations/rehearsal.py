@@ -7,9 +7,6 @@ from functools import partial
 from typing import Literal
 
 from postroom._internal.patterns import check_globs, matches_glob
-from postroom.abilities.reserved_rows import NO_CLASS
-from postroom.abilities.skip_advice import ALL_TYPES, advice_by_type, rule_advice, title_and_type
-from postroom.abilities.workers import RuleStats
 from postroom.app.wiring import resources_of
 from postroom.broker import Keeper, Sample, Sampler, Source
 from postroom.checks.takeovers import takeover_warnings
@@ -19,6 +16,7 @@ from postroom.consumer.failures import hide_if_sensitive, reason_of
 from postroom.consumer.matching import MatchRule
 from postroom.consumer.receiving.identifier import Identifier
 from postroom.consumer.receiving.identity import UnidentifiedError, identity_error
+from postroom.consumer.skip_advice import ALL_TYPES, advice_by_type, rule_advice, title_and_type
 from postroom.errors import (
     BrokerUnavailable,
     CodecUnavailable,
@@ -36,6 +34,8 @@ from postroom.operations.selection import scan_rows
 from postroom.operations.sources import Database, Sources
 from postroom.route import Route, type_title
 from postroom.store import Query, consumer_of
+from postroom.store.reserved_rows import NO_CLASS
+from postroom.store.workers import RuleStats
 
 _PAGE = 200
 Verdict = Literal[

@@ -5,10 +5,10 @@ from dataclasses import asdict, dataclass, replace
 from datetime import datetime
 
 from postroom._internal.clock import span
-from postroom.abilities.optional import Abilities
-from postroom.abilities.workers import PausingMessage, RunningAttempt, Worker, fingerprint
 from postroom.consumer.failure_hooks import hook_type_of
 from postroom.operations.sources import Database, Sources
+from postroom.store.optional import Abilities
+from postroom.store.workers import PausingMessage, RunningAttempt, Worker, fingerprint
 
 AWAITS_TURN = (
     "a message that was running during repeated crashes runs alone, after the other such messages "

@@ -12,11 +12,11 @@ from datetime import datetime, timedelta
 from functools import partial
 
 from postroom._internal.clock import from_micros, to_micros
-from postroom.abilities.browsing import RangeSearchable
-from postroom.abilities.optional import Abilities
 from postroom.chain import header_of
 from postroom.message import Entry, State
 from postroom.store import Query
+from postroom.store.browsing import RangeSearchable
+from postroom.store.optional import Abilities
 
 CLOCK_SKEW = timedelta(minutes=5)
 """How far the clocks of producers and databases may differ."""

@@ -8,7 +8,6 @@ from uuid import UUID
 
 from postroom._internal.arguments import check_arguments, check_fields
 from postroom._internal.clock import to_micros
-from postroom.abilities.reconciling import SentRow
 from postroom.errors import InvalidOperation, MessageNotFound
 from postroom.message import Entry, State
 from postroom.store import (
@@ -19,6 +18,7 @@ from postroom.store import (
     consumer_of,
     inbox_route,
 )
+from postroom.store.reconciling import SentRow
 
 ALL = 1_000_000_000
 """A limit that no database reaches."""

@@ -8,13 +8,13 @@ from collections.abc import AsyncIterator, Sequence
 from contextlib import suppress
 from datetime import timedelta
 
-from postroom.abilities.workers import Worker
 from postroom.broker import QueueStatus
 from postroom.checks.finding import Finding
 from postroom.errors import BrokerError, StoreError
 from postroom.operations.groups import consumer_of_group
 from postroom.operations.notices import counted
 from postroom.operations.sources import Sources
+from postroom.store.workers import Worker
 
 _LINGERS = {"stopped": timedelta(seconds=30), "lost": timedelta(minutes=5)}
 """For how long after its last heartbeat a broker may still count a worker."""

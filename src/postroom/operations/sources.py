@@ -8,7 +8,6 @@ from typing import Self
 from postroom._internal.arguments import check_arguments
 from postroom._internal.redact import redacted
 from postroom._internal.settings_reader import suggestion
-from postroom.abilities.optional import Abilities
 from postroom.app import Postroom
 from postroom.app.wiring import resources_of, runner_of
 from postroom.broker import Introduced, Keeper, QueueStatus
@@ -17,7 +16,7 @@ from postroom.checks.finding import CONSUMER_PATH
 from postroom.checks.published import Verifier
 from postroom.consumer import Consumer
 from postroom.consumer.derived import introduce_consumer
-from postroom.desk import Desk
+from postroom.desk.desk import Desk
 from postroom.errors import (
     BrokerError,
     ConsumerNotFound,
@@ -30,6 +29,7 @@ from postroom.operations.groups import consumer_of_group, introduce, own_queues
 from postroom.operations.notices import Notice, broker_title, has_outage
 from postroom.operations.selection import known_consumers
 from postroom.store import Query, Store, inbox_route
+from postroom.store.optional import Abilities
 
 _OTHER_DATABASE = "if the consumer has its own database, set POSTROOM_STORE to that"
 

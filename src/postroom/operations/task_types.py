@@ -3,13 +3,13 @@
 from collections.abc import Collection, Mapping, Sequence
 from dataclasses import replace
 
-from postroom.abilities.type_spellings import TypeSpellings
 from postroom.errors import InvalidOperation
 from postroom.message import Entry, State
 from postroom.operations.selection import UNSTORABLE, Selection, known_consumers, query_of
 from postroom.operations.sources import Database, Sources
 from postroom.route import local_type, task_name
 from postroom.store import Query, consumer_of, inbox_route
+from postroom.store.type_spellings import TypeSpellings
 from postroom.tasks.declaring import DEFAULT_CONSUMER
 
 _QUICK_ROWS = 5000

@@ -16,9 +16,7 @@ from postroom import events
 from postroom._internal.clock import Clock
 from postroom._observers import Observers
 from postroom.errors import BrokerUnavailable, OutcomeUnknown
-from postroom.lane import Lane
 from postroom.message import Entry
-from postroom.outcome import Dead, Retry, Sent, Settled
 from postroom.relay.batch_size import BatchSize
 from postroom.relay.in_flight import Batch, InFlight
 from postroom.relay.leases import LaneLeases
@@ -30,6 +28,8 @@ from postroom.relay.route_worker import RouteWorker, may_settle_again
 from postroom.relay.unread_lanes import UnreadLanes
 from postroom.route import Route
 from postroom.store import Store
+from postroom.store.lane import Lane
+from postroom.store.outcome import Dead, Retry, Sent, Settled
 
 
 @dataclass(frozen=True, slots=True)

@@ -10,8 +10,8 @@ from collections.abc import Collection, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass
 
-from postroom.lane import Lane
 from postroom.message import Entry
+from postroom.store.lane import Lane
 
 _ASSUMED_BUSY = 8
 """When nothing is known about the lanes, assume that one in this many is busy."""

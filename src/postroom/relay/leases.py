@@ -9,11 +9,11 @@ from postroom._internal.clock import Clock, SystemClock, aligned
 from postroom._internal.tasks import wait_at_most
 from postroom._observers import Observers
 from postroom.events import LanesGiven, LanesLost, LanesTaken, Renewed
-from postroom.lane import Lane, LeasedLanes, Pause
 from postroom.relay.intervals import Intervals
 from postroom.relay.options import RelayOptions
 from postroom.relay.pauses import PauseState
 from postroom.store import Store
+from postroom.store.lane import Lane, LeasedLanes, Pause
 
 _TIMER_PRECISION = 0.001
 """Seconds by which uvloop's timers may fire early."""

@@ -4,7 +4,7 @@ import math
 from collections.abc import Sequence
 
 from postroom._internal.clock import Clock
-from postroom.abilities.finding_work import ListsNewRows, NewRow
+from postroom.store.finding_work import ListsNewRows, NewRow
 
 _MAX_ROWS = 256
 """Beyond this many new rows, it is cheaper to let every route read."""

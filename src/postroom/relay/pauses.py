@@ -4,7 +4,7 @@ from collections.abc import Iterable
 
 from postroom._observers import Observers
 from postroom.events import OperatorPaused, OperatorResumed
-from postroom.lane import Pause
+from postroom.store.lane import Pause
 
 
 class PauseState:

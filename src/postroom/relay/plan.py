@@ -4,10 +4,10 @@ from collections.abc import Container, Sequence
 from dataclasses import dataclass, field
 from datetime import datetime
 
-from postroom.abilities.reserved_rows import HAS_EXPIRED
-from postroom.lane import lane_of
 from postroom.message import Entry
-from postroom.outcome import Dead, Settled
+from postroom.store.lane import lane_of
+from postroom.store.outcome import Dead, Settled
+from postroom.store.reserved_rows import HAS_EXPIRED
 
 EXPIRED = Dead(error=HAS_EXPIRED, blocks=False, attempted=False)
 

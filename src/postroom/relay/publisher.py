@@ -34,12 +34,12 @@ from postroom.errors import (
     SettingsError,
 )
 from postroom.events import Published, Publishing
-from postroom.lane import Lane
 from postroom.message import FIELDS, REPLAY, Entry, Message
-from postroom.outcome import Dead, Retry
 from postroom.relay.leases import LaneLeases
 from postroom.relay.options import RelayOptions
 from postroom.route import Route, introduce_route
+from postroom.store.lane import Lane
+from postroom.store.outcome import Dead, Retry
 from postroom.tracing import tracer
 
 Answer = BrokerError | Retry | Dead | None

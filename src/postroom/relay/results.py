@@ -16,10 +16,10 @@ from postroom.errors import (
     RefusedForNow,
 )
 from postroom.message import Entry
-from postroom.outcome import Dead, Retry, Sent, Settled, sent
 from postroom.relay.outages import Outage
 from postroom.relay.publisher import EntryResult
 from postroom.route import Route
+from postroom.store.outcome import Dead, Retry, Sent, Settled, sent
 
 _MAX_POSTPONEMENT = timedelta(minutes=5)
 

@@ -13,9 +13,7 @@ from postroom import events
 from postroom._internal.clock import Clock, aligned
 from postroom._internal.tasks import to_its_end
 from postroom._observers import Observers
-from postroom.lane import Lane
 from postroom.message import SENSITIVE, Entry
-from postroom.outcome import Dead, Outcome, Retry, Settled
 from postroom.relay.leases import LaneLeases
 from postroom.relay.options import RelayOptions
 from postroom.relay.outages import Outage
@@ -24,6 +22,8 @@ from postroom.relay.sensitive import settle_calls
 from postroom.relay.sweeper import Sweeper
 from postroom.route import Route
 from postroom.store import Store
+from postroom.store.lane import Lane
+from postroom.store.outcome import Dead, Outcome, Retry, Settled
 
 
 class Wakeup(asyncio.Event):

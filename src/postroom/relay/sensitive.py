@@ -5,7 +5,7 @@ from collections.abc import Sequence
 from typing import NamedTuple
 
 from postroom.message import is_sensitive
-from postroom.outcome import Sent, Settled
+from postroom.store.outcome import Sent, Settled
 
 
 class SettleCall(NamedTuple):

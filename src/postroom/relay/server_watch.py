@@ -8,15 +8,15 @@ from inspect import getattr_static
 
 from postroom._internal.clock import aligned
 from postroom._observers import Observers
-from postroom.abilities.failover import (
+from postroom.errors import StoreError
+from postroom.events import Warned
+from postroom.store.failover import (
     REPAIR,
     FollowsFailovers,
     OtherServerError,
     describe_change,
 )
-from postroom.abilities.reserved_rows import RELAYS
-from postroom.errors import StoreError
-from postroom.events import Warned
+from postroom.store.reserved_rows import RELAYS
 
 
 class ServerWatch:

@@ -21,7 +21,6 @@ from inspect import getattr_static
 from typing import cast
 
 from postroom._internal.clock import Clock, aligned, from_micros, nearest_moment
-from postroom.abilities.finding_work import FindsWork, ListsNewRows, PendingWork, WaitResult
 from postroom.errors import StoreError
 from postroom.message import State
 from postroom.relay.intervals import Intervals
@@ -29,6 +28,7 @@ from postroom.relay.leases import LaneLeases
 from postroom.relay.new_rows import NewRows
 from postroom.relay.route_worker import RouteWorker
 from postroom.store import Store
+from postroom.store.finding_work import FindsWork, ListsNewRows, PendingWork, WaitResult
 
 Guard = Callable[[Callable[[], Awaitable[bool]]], Awaitable[bool | None]]
 """Runs a call to the store; returns None during an outage."""

@@ -13,12 +13,12 @@ from postroom import events
 from postroom._internal.clock import Clock
 from postroom._internal.store_clock import REFRESH_SECONDS, StoreClock
 from postroom._observers import Observers
-from postroom.abilities.store_extensions import ResumedLanes
 from postroom.errors import StoreError
-from postroom.lane import Lane
 from postroom.relay.intervals import Intervals
 from postroom.relay.options import RelayOptions
 from postroom.store import Store
+from postroom.store.lane import Lane
+from postroom.store.store_extensions import ResumedLanes
 
 _LOCKED_RETRY = timedelta(milliseconds=20)
 """The wait for a due row that a caller's transaction has locked, as a debounced put does."""

@@ -7,10 +7,10 @@ read has left. A wrong guess costs only time, because a poll covers the other la
 from collections.abc import Collection, Sequence
 
 from postroom._internal.clock import Clock
-from postroom.lane import Lane
 from postroom.message import Entry
 from postroom.relay.options import RelayOptions
 from postroom.relay.sweeper import Sweeper
+from postroom.store.lane import Lane
 
 
 class UnreadLanes:

@@ -4,8 +4,8 @@ from collections import Counter
 from collections.abc import Collection, Mapping, Sequence
 from dataclasses import dataclass
 
-from postroom.abilities.store_extensions import Load
-from postroom.lane import LANES
+from postroom.store.lane import LANES
+from postroom.store.store_extensions import Load
 
 LaneId = tuple[str, int]
 """A route and a lane number."""

@@ -12,13 +12,13 @@ from typing import Any, cast
 from postroom._derived_ids import REPROCESS
 from postroom._internal.clock import from_micros, nearest_moment, to_micros
 from postroom._internal.fast_init import draft_of
-from postroom.abilities.debouncing import QueuedRow
-from postroom.abilities.external import MARK
-from postroom.abilities.tasks import TICK
-from postroom.lane import Lane, lane_of
 from postroom.message import NO_HEADERS, REPLAY, Entry, Message, State
-from postroom.statement import Scalar
 from postroom.store import Addressed, AuditRecord, InboxStatus, RelayStatus, inbox_route
+from postroom.store.debouncing import QueuedRow
+from postroom.store.external import MARK
+from postroom.store.lane import Lane, lane_of
+from postroom.store.statement import Scalar
+from postroom.store.tasks import TICK
 
 REPLAY_MARK = "[postroom-replay]"
 """Begins the `error` column while `Entry.replayed` holds; equals the query `replay-mark`."""

@@ -10,7 +10,7 @@ from dataclasses import fields, replace
 from datetime import datetime, timedelta
 from typing import Any, cast
 
-from postroom.abilities.workers import (
+from postroom.store.workers import (
     FinishedAttempt,
     HandlerStats,
     PausingMessage,

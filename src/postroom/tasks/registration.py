@@ -8,7 +8,6 @@ from pathlib import PurePath
 from typing import Any
 
 from postroom._internal.arguments import signature_of
-from postroom.abilities.tasks import TICK, RunsTasks
 from postroom.consumer import Consumer
 from postroom.consumer.handler_functions import is_async
 from postroom.consumer.task_rules import ERROR, HOOK_SUFFIX, POSITIONAL, TaskRules
@@ -16,6 +15,7 @@ from postroom.errors import SettingsError
 from postroom.message import Message
 from postroom.route import local_type
 from postroom.schedule import Missed, Schedule
+from postroom.store.tasks import TICK, RunsTasks
 from postroom.tasks.annotations import asks_for_transaction, context_parameter
 from postroom.tasks.arguments import Arguments, is_required
 from postroom.tasks.options import TaskOptions

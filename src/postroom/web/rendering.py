@@ -13,7 +13,7 @@ from starlette.responses import HTMLResponse, Response
 from postroom._internal.clock import span
 from postroom._internal.redact import redacted
 from postroom._internal.store_clock import store_now
-from postroom.abilities.running_rows import shown_state
+from postroom.desk.running_rows import shown_state
 from postroom.operations.notices import first_line, has_outage
 from postroom.route import type_title
 from postroom.store import consumer_of, inbox_route

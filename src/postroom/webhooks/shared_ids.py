@@ -9,10 +9,10 @@ from dataclasses import dataclass, replace
 from hashlib import sha256
 
 from postroom._internal.logs import get_logger, warn_once
-from postroom.abilities.reserved_rows import webhook_ids
 from postroom.consumer import Consumer
 from postroom.message import Message
-from postroom.statement import Statement
+from postroom.store.reserved_rows import webhook_ids
+from postroom.store.statement import Statement
 
 _log = get_logger(__name__)
 _KEPT_ID_CHARACTERS = 50

@@ -15,8 +15,8 @@ from postroom.brokers.nats import NatsBroker
 from postroom.brokers.nats.jetstream import JetStream
 from postroom.brokers.nats.partition import Partition
 from postroom.errors import BrokerUnavailable, SettingsError
-from postroom.lane import lane_of
 from postroom.message import Message
+from postroom.store.lane import lane_of
 from postroom.testing.conformance.broker_stage import SOON, TIMEOUT, drain, receive
 from postroom.testing.conformance.broker_suite import BrokerSuite
 from postroom.testing.conformance.partition_suite import KEYS, PartitionSuite

@@ -14,8 +14,8 @@ from postroom.connections.transaction import join
 from postroom.consumer.receiving.identifier import Identifier
 from postroom.drivers import open_store
 from postroom.message import State
-from postroom.outcome import Dead
 from postroom.store import Kept, Query
+from postroom.store.outcome import Dead
 from postroom.stores.sqlite import SqliteStore
 from postroom.testing.conformance.broker_stage import receive
 from tests.brokers.sqs.fixtures import message, subscribe, text_attributes

@@ -7,10 +7,10 @@ from datetime import UTC, datetime
 from functools import wraps
 
 from postroom import Backoff, RetryPolicy, events
-from postroom.abilities.tasks import ScheduleRecord
 from postroom.message import Message
 from postroom.route import local_type
 from postroom.store import Query, inbox_route
+from postroom.store.tasks import ScheduleRecord
 from postroom.webhooks import GitHub, WebhookReceiver
 from tests.integrations.conftest import Changed, OrderPlaced
 from tests.support.waiting import until

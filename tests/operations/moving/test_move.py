@@ -6,7 +6,7 @@ import pytest
 from sqlalchemy import text
 
 from postroom import IgnoreStale, Route, Source, ids
-from postroom.abilities.gap_log import RECORDED, write_gap
+from postroom._gap_log import RECORDED, write_gap
 from postroom.app.wiring import resources_of
 from postroom.broker import Gap
 from postroom.connections import run

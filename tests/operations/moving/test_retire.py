@@ -5,7 +5,7 @@ from datetime import timedelta
 import pytest
 
 from postroom import Source
-from postroom.abilities.gap_log import RECORDED, write_gap
+from postroom._gap_log import RECORDED, write_gap
 from postroom.app.wiring import resources_of
 from postroom.broker import Gap
 from postroom.errors import ConsumerNotFound, InvalidOperation, Undecodable

@@ -12,7 +12,6 @@ from rich.console import Console
 from sqlalchemy import create_engine, make_url, text
 
 from postroom import Message, Postroom, Settings, events
-from postroom.abilities.workers import HandlerStats
 from postroom.checks.finding import POSTROOM
 from postroom.cli.views.status import overview_screen
 from postroom.consumer.attempts import running
@@ -25,6 +24,7 @@ from postroom.operations.status.model import Overview
 from postroom.operations.status.reader import StatusReader
 from postroom.retry import Backoff
 from postroom.store import Query
+from postroom.store.workers import HandlerStats
 from postroom.stores.memory import MemoryStore
 from postroom.testing.clock import ManualClock
 from tests.observe.monitored import monitored, problems

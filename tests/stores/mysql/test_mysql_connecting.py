@@ -15,8 +15,8 @@ from postroom import Inbox
 from postroom.connections import mysql_transactions
 from postroom.errors import StoreError, StoreUnavailable
 from postroom.lab.servers.proxy import Proxy
-from postroom.outcome import Retry
 from postroom.store import Kept
+from postroom.store.outcome import Retry
 from postroom.stores.mysql import MysqlStore, Timeouts
 from postroom.stores.mysql.connection import MysqlConnection, log_in
 from postroom.testing.conformance.stage import message, sent

@@ -11,8 +11,8 @@ import pytest
 
 from postroom.errors import StoreUnavailable
 from postroom.message import State
-from postroom.statement import Statement
 from postroom.store import Kept, Query
+from postroom.store.statement import Statement
 from postroom.stores.mysql.connection import MysqlConnection
 from postroom.testing.conformance.stage import ALL, SECOND, dead, message, retry, sent
 from tests.stores.mysql.fixtures import BOTH, stage_on, transaction

@@ -2,10 +2,10 @@
 
 import pytest
 
-from postroom.lane import lane_of
 from postroom.message import State
-from postroom.statement import Statement
 from postroom.store import Query
+from postroom.store.lane import lane_of
+from postroom.store.statement import Statement
 from postroom.testing.conformance.stage import ALL, dead, message, retry, sent
 from tests.stores.mysql.fixtures import BOTH, script, stage_on, transaction
 from tests.support.mysql import query

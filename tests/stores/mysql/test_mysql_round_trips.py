@@ -3,8 +3,8 @@
 import pytest
 from asyncmy.cursors import Cursor
 
-from postroom.outcome import Dead, Settled
 from postroom.store import Query
+from postroom.store.outcome import Dead, Settled
 from postroom.stores.polling.server import Mode
 from postroom.testing.conformance.stage import message, sent
 from tests.stores.mysql.fixtures import BOTH, stage_on

@@ -9,10 +9,10 @@ import pytest
 from asyncmy.constants.CLIENT import FOUND_ROWS
 
 from postroom.connections.redaction import error_text
-from postroom.lane import lane_of
 from postroom.message import Message, State
 from postroom.operations.dead.causes import cause_of
 from postroom.store import Kept, Query
+from postroom.store.lane import lane_of
 from postroom.stores.mysql import MysqlStore
 from postroom.testing.conformance.stage import ALL, dead, message
 from tests.stores.mysql.fixtures import SERVERS, Executor, stage_on, transaction

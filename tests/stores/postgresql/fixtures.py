@@ -13,11 +13,11 @@ import psycopg
 
 from postroom._internal.clock import Clock
 from postroom.connections.paramstyle import bind
-from postroom.lane import Lane
 from postroom.message import Entry, Message
-from postroom.outcome import Sent, Settled
-from postroom.statement import Statement
 from postroom.store import Addressed, Writer
+from postroom.store.lane import Lane
+from postroom.store.outcome import Sent, Settled
+from postroom.store.statement import Statement
 from postroom.stores.postgresql import PostgresqlStore
 from postroom.stores.postgresql.database import Patience
 from postroom.stores.postgresql.low_water_marks import Marks

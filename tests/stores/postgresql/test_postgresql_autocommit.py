@@ -7,11 +7,11 @@ import pytest
 
 from postroom import Route
 from postroom._internal.tasks import in_background
-from postroom.abilities.failover import CommitsLostError, HandledOn, OtherServerError
 from postroom.brokers.memory import MemoryBroker
 from postroom.message import State
-from postroom.outcome import Retry, Settled
 from postroom.relay import Relay, RelayOptions
+from postroom.store.failover import CommitsLostError, HandledOn, OtherServerError
+from postroom.store.outcome import Retry, Settled
 from postroom.stores.postgresql import listener
 from postroom.stores.postgresql.low_water_marks import LOOKBACK
 from postroom.stores.postgresql.transaction import Transaction

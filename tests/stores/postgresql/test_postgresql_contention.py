@@ -8,8 +8,8 @@ from dataclasses import dataclass, field
 import asyncpg
 import pytest
 
-from postroom.lane import Lane
 from postroom.message import Message
+from postroom.store.lane import Lane
 from postroom.stores.postgresql import PostgresqlStore
 from postroom.stores.postgresql.low_water_marks import Marks
 from postroom.stores.postgresql.names import identifier

@@ -4,8 +4,8 @@ import asyncio
 
 import pytest
 
-from postroom.outcome import Dead
 from postroom.store import Kept
+from postroom.store.outcome import Dead
 from tests.stores.postgresql.fixtures import Plant, StoreFixture, message, run, waiting
 
 HASTY: Plant = ("keep", "new.state <> 'ready'", "false")

@@ -17,8 +17,8 @@ from postroom.errors import SchemaMismatch, StoreError, StoreUnavailable
 from postroom.lab.servers.postgresql import PostgresqlServer, installed
 from postroom.lab.servers.proxy import Proxy
 from postroom.message import State
-from postroom.outcome import Dead, Settled
 from postroom.store import Query
+from postroom.store.outcome import Dead, Settled
 from postroom.stores.postgresql import PostgresqlStore
 from postroom.stores.postgresql.errors import translate
 from postroom.stores.postgresql.transaction import Transaction

@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 
 from postroom.errors import StoreUnavailable
-from postroom.lane import LANES, lane_of
+from postroom.store.lane import LANES, lane_of
 from postroom.stores.heartbeats import Heartbeat
 from tests.stores.postgresql.fixtures import (
     LEASE,

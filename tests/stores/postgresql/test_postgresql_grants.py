@@ -12,15 +12,15 @@ from uuid import uuid4
 import asyncpg
 import pytest
 
-from postroom.abilities.erasing import Subject
-from postroom.abilities.tasks import ScheduleRecord
-from postroom.abilities.workers import Worker
-from postroom.desk import Desk
+from postroom.desk.desk import Desk
 from postroom.errors import StoreError
-from postroom.lane import Lane
 from postroom.message import Message, State
-from postroom.outcome import Dead, Retry, Settled
 from postroom.store import Failure, Kept, Query
+from postroom.store.erasing import Subject
+from postroom.store.lane import Lane
+from postroom.store.outcome import Dead, Retry, Settled
+from postroom.store.tasks import ScheduleRecord
+from postroom.store.workers import Worker
 from postroom.stores.postgresql import PostgresqlStore
 from postroom.stores.postgresql.names import identifier
 from postroom.stores.postgresql.transaction import Transaction

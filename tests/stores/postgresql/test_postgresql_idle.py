@@ -4,7 +4,7 @@ import asyncio
 from datetime import timedelta
 from unittest.mock import AsyncMock, Mock
 
-from postroom.outcome import Retry, Settled
+from postroom.store.outcome import Retry, Settled
 from postroom.stores.postgresql import pool
 from postroom.stores.postgresql.search_budget import Budget
 from tests.stores.postgresql.fixtures import SECOND, ids, lease, message

@@ -7,8 +7,8 @@ from postroom.errors import SchemaMismatch, StoreError
 from postroom.events import Warned
 from postroom.message import State
 from postroom.operations import Operations
-from postroom.outcome import Dead, Settled
 from postroom.store import Query
+from postroom.store.outcome import Dead, Settled
 from tests.stores.postgresql.fixtures import ids, lease, message, sent
 from tests.support.waiting import until
 

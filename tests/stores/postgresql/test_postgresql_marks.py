@@ -6,9 +6,9 @@ from typing import Any
 import asyncpg
 import pytest
 
-from postroom.lane import Lane
-from postroom.outcome import Dead, Retry, Settled
 from postroom.store import Query
+from postroom.store.lane import Lane
+from postroom.store.outcome import Dead, Retry, Settled
 from postroom.stores.postgresql import PostgresqlStore, reading
 from postroom.stores.postgresql.low_water_marks import Candidate
 from postroom.stores.postgresql.transaction import Transaction

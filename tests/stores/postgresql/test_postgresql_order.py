@@ -6,10 +6,10 @@ from zlib import crc32
 
 import pytest
 
-from postroom.lane import Lane
 from postroom.message import State
-from postroom.outcome import Retry, Settled
 from postroom.store import Query
+from postroom.store.lane import Lane
+from postroom.store.outcome import Retry, Settled
 from postroom.stores.postgresql import PostgresqlStore
 from tests.stores.postgresql.fixtures import (
     SECOND,

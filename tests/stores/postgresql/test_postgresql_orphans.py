@@ -5,9 +5,9 @@ from collections.abc import Sequence
 import pytest
 
 from postroom.errors import StoreUnavailable
-from postroom.lane import Lane
-from postroom.outcome import Dead, Settled
 from postroom.store import Query
+from postroom.store.lane import Lane
+from postroom.store.outcome import Dead, Settled
 from postroom.stores.postgresql import PostgresqlStore, settling, sweeping
 from tests.stores.explaining import NO_AUTOVACUUM, Seen, buffers, nodes, seen
 from tests.stores.postgresql.fixtures import (

@@ -12,12 +12,12 @@ from uuid import uuid4
 import asyncpg
 import pytest
 
-from postroom.abilities.failover import HandledOn
 from postroom.connections.paramstyle import translate
-from postroom.lane import Lane
 from postroom.message import Entry, State
-from postroom.outcome import Dead, Retry, Settled
 from postroom.store import Query
+from postroom.store.failover import HandledOn
+from postroom.store.lane import Lane
+from postroom.store.outcome import Dead, Retry, Settled
 from postroom.stores.postgresql import PostgresqlStore, settling
 from postroom.stores.postgresql.low_water_marks import LOOKBACK
 from postroom.stores.postgresql.names import identifier

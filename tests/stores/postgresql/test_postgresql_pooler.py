@@ -12,8 +12,8 @@ import asyncpg
 import pytest
 
 from postroom._internal.clock import Clock
-from postroom.abilities.finding_work import WaitResult
 from postroom.store import Store
+from postroom.store.finding_work import WaitResult
 from postroom.stores.postgresql import PostgresqlStore
 from postroom.stores.postgresql.listener import Listener
 from postroom.testing.conformance.stage import Run

@@ -7,7 +7,7 @@ from unittest.mock import patch
 import pytest
 
 from postroom.errors import StoreUnavailable
-from postroom.lane import Lane
+from postroom.store.lane import Lane
 from postroom.stores.postgresql import PostgresqlStore, read_connection, reading
 from postroom.stores.postgresql.read_connection import ReadConnection
 from tests.stores.postgresql.fixtures import StoreFixture, ids, lease, message, sent

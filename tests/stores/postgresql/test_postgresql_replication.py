@@ -12,10 +12,10 @@ import pytest
 from psycopg2.extras import LogicalReplicationConnection
 
 from postroom import Message, Route, Routes, SyncOutbox
-from postroom.abilities.external import RESTORED, Published
 from postroom.cli.debezium_setup import connector, setup_sql, wait_until_published
 from postroom.errors import OperationError
 from postroom.lab.servers import postgresql
+from postroom.store.external import RESTORED, Published
 from postroom.stores.postgresql import PostgresqlStore
 from tests.stores.postgresql.fixtures import hide_start_position
 from tests.support.servers import Server, needed

@@ -10,9 +10,9 @@ import pytest
 
 from postroom import Postroom, Settings
 from postroom.errors import StoreUnavailable
-from postroom.lane import LANES
 from postroom.operations import Operations
-from postroom.outcome import Retry, Settled
+from postroom.store.lane import LANES
+from postroom.store.outcome import Retry, Settled
 from postroom.stores.postgresql.database import Patience
 from tests.stores.pgbouncer import pooled
 from tests.stores.postgresql.fixtures import (

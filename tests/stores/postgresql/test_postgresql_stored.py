@@ -8,9 +8,9 @@ import pytest
 
 from postroom.connections.paramstyle import translate
 from postroom.message import State
-from postroom.outcome import Retry
-from postroom.statement import Statement
 from postroom.store import Kept, Query, inbox_route
+from postroom.store.outcome import Retry
+from postroom.store.statement import Statement
 from tests.stores.explaining import buffers
 from tests.stores.postgresql.fixtures import SECOND, StoreFixture, message, put, run
 

@@ -8,7 +8,7 @@ from typing import NamedTuple
 
 import pytest
 
-from postroom.outcome import Sent, Settled
+from postroom.store.outcome import Sent, Settled
 from postroom.stores.sql.queries import load_queries
 from postroom.stores.sqlite import SqliteStore
 

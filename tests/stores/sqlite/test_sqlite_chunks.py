@@ -6,8 +6,8 @@ from datetime import timedelta
 import pytest
 
 from postroom.message import Message, State
-from postroom.outcome import Dead, Retry, Sent, Settled
 from postroom.store import Query
+from postroom.store.outcome import Dead, Retry, Sent, Settled
 from postroom.stores.polling import sweeping
 from postroom.stores.polling.settling import CHUNK
 from postroom.stores.sqlite import SqliteStore

@@ -14,9 +14,9 @@ from types import SimpleNamespace
 import pytest
 
 from postroom.errors import SchemaMismatch, StoreError, StoreUnavailable
-from postroom.lane import Lane
 from postroom.message import Entry, Message
 from postroom.store import Query
+from postroom.store.lane import Lane
 from postroom.stores.sqlite import SqliteStore
 from postroom.stores.sqlite.setup import use_wal
 from postroom.stores.sqlite.thread import ConnectionThread

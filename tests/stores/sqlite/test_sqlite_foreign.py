@@ -7,10 +7,10 @@ from datetime import UTC, datetime, timedelta
 
 import pytest
 
-from postroom.lane import Lane
 from postroom.message import Entry, State
-from postroom.outcome import Dead, Settled
 from postroom.store import Query
+from postroom.store.lane import Lane
+from postroom.store.outcome import Dead, Settled
 from postroom.stores.sqlite import SqliteStore
 
 SECOND = timedelta(seconds=1)

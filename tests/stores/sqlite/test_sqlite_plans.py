@@ -10,10 +10,10 @@ from shutil import copyfile
 
 import pytest
 
-from postroom.lane import lane_of
 from postroom.message import Message, State
-from postroom.outcome import Retry, Sent, Settled
 from postroom.store import Query
+from postroom.store.lane import lane_of
+from postroom.store.outcome import Retry, Sent, Settled
 from postroom.stores.sql.admin import filtered
 from postroom.stores.sql.queries import load_queries
 from postroom.stores.sqlite import SqliteStore

@@ -10,7 +10,7 @@ from datetime import timedelta
 
 import pytest
 
-from postroom.outcome import Sent, Settled
+from postroom.store.outcome import Sent, Settled
 from postroom.stores.sqlite import SqliteStore
 
 SECOND = timedelta(seconds=1)

@@ -12,10 +12,10 @@ from pathlib import Path
 import pytest
 
 from postroom.errors import StoreUnavailable
-from postroom.lane import Lane
 from postroom.message import Entry, Message, State
-from postroom.outcome import Sent, Settled
 from postroom.store import Query
+from postroom.store.lane import Lane
+from postroom.store.outcome import Sent, Settled
 from postroom.stores.sqlite import SqliteStore
 
 Put = Callable[..., None]

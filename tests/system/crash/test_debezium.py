@@ -15,8 +15,8 @@ from postroom.connections import run_async
 from postroom.connections.asyncpg import asyncpg_transactions
 from postroom.lab.servers import postgresql
 from postroom.message import State
-from postroom.outcome import Dead
 from postroom.store import Kept, Query
+from postroom.store.outcome import Dead
 from tests.support import debezium, kafka
 from tests.support.debezium_shop import SERVERS, SETTINGS, Shop
 from tests.support.servers import missing

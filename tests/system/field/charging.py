@@ -20,8 +20,8 @@ from postroom.brokers.rabbitmq import RabbitmqBroker
 from postroom.brokers.sqlite import EmbeddedBroker
 from postroom.connections import run, sqlite3_transactions
 from postroom.events import Committed, DeadLettered, Event
-from postroom.statement import Statement
 from postroom.store import Store
+from postroom.store.statement import Statement
 from postroom.stores.sqlite import SqliteStore
 
 SHORT = timedelta(seconds=1)

@@ -12,7 +12,7 @@ from itertools import count
 import psycopg
 import pytest
 
-from postroom.lane import Lane
+from postroom.store.lane import Lane
 from postroom.stores.postgresql import PostgresqlStore
 from postroom.stores.postgresql.low_water_marks import Marks
 from tests.stores.explaining import NO_AUTOVACUUM, Seen, buffers, seen

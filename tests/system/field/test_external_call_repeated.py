@@ -19,7 +19,7 @@ from postroom import Message, Query, State
 from postroom.brokers.rabbitmq import RabbitmqBroker
 from postroom.brokers.sqlite import EmbeddedBroker
 from postroom.consumer import Mode
-from postroom.desk import Desk
+from postroom.desk.desk import Desk
 from tests.support import rabbitmq
 from tests.support.servers import Server, needed, rabbitmq_servers
 from tests.system.field.conftest import SERVERS, Shop

@@ -9,7 +9,7 @@ from datetime import timedelta
 
 import pytest
 
-from postroom.desk import Desk
+from postroom.desk.desk import Desk
 from postroom.message import State
 from postroom.retry import Backoff, RetryPolicy
 from postroom.store import Query

@@ -12,9 +12,9 @@ from uuid import uuid4
 
 from postroom import Inbox
 from postroom.connections import run
-from postroom.desk import Desk
+from postroom.desk.desk import Desk
 from postroom.message import Message
-from postroom.statement import Statement
+from postroom.store.statement import Statement
 from postroom.stores.postgresql import PostgresqlStore
 from postroom.stores.sqlite import SqliteStore
 from postroom.testing.clock import ManualClock

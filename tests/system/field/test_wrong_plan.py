@@ -9,7 +9,7 @@ from collections.abc import Sequence
 
 import pytest
 
-from postroom.lane import Lane
+from postroom.store.lane import Lane
 from postroom.stores.postgresql import PostgresqlStore
 from tests.stores.explaining import Seen, buffers, nodes, seen
 from tests.stores.postgresql.fixtures import StoreFixture, lease, sent

@@ -20,8 +20,8 @@ from postroom.consumer import Mode
 from postroom.drivers import open_broker
 from postroom.message import Message
 from postroom.retry import Backoff, RetryPolicy
-from postroom.statement import Statement
 from postroom.store import Store
+from postroom.store.statement import Statement
 from postroom.stores.mysql import MysqlStore
 from postroom.stores.sqlite import SqliteStore
 from tests.support.postgresql import Sandbox

@@ -30,11 +30,10 @@ from urllib.parse import parse_qsl
 
 from confluent_kafka import KafkaError, KafkaException
 
+from postroom._gap_log import UncheckedGaps
 from postroom._internal.clock import check_span, span, to_micros
 from postroom._internal.logs import get_logger
 from postroom._internal.store_clock import store_now
-from postroom.abilities.external import Published
-from postroom.abilities.gap_log import UncheckedGaps
 from postroom.broker import (
     ALL_TOPICS,
     APPLY,
@@ -82,6 +81,7 @@ from postroom.brokers.security import check_security
 from postroom.diagnostics import Problem
 from postroom.errors import BrokerError, BrokerUnavailable, InvalidOperation, SettingsError
 from postroom.message import Message
+from postroom.store.external import Published
 
 _log = get_logger("postroom.kafka")
 _CHECK_INTERVAL = 5.0

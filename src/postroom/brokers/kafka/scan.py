@@ -11,7 +11,6 @@ from typing import Any
 from confluent_kafka import OFFSET_END, Consumer, KafkaException, TopicPartition
 from confluent_kafka import Message as KafkaRecord
 
-from postroom.abilities.external import Published
 from postroom.broker import Sample
 from postroom.brokers.kafka.errors import describe, error_of
 from postroom.brokers.kafka.mapping import (
@@ -27,6 +26,7 @@ from postroom.brokers.kafka.offsets import PartitionId, offsets_at, retained_off
 from postroom.brokers.kafka.topics import Topic
 from postroom.chain import OUTBOX
 from postroom.errors import BrokerUnavailable
+from postroom.store.external import Published
 
 _BATCH, _BATCH_BYTES = 2000, 16_777_216
 _POLL_TIMEOUT = 0.05

@@ -6,8 +6,8 @@ from dataclasses import replace
 from datetime import datetime
 from typing import Any, NamedTuple
 
+from postroom._gap_log import UncheckedGaps
 from postroom._internal.logs import get_logger
-from postroom.abilities.gap_log import UncheckedGaps
 from postroom.broker import ALL_TOPICS, DeadLetter, QueueStatus
 from postroom.brokers.client import selection, take
 from postroom.brokers.nats import mapping

@@ -20,7 +20,7 @@ from itertools import count, starmap
 from typing import Any
 from uuid import uuid4
 
-from postroom.abilities.gap_log import UncheckedGaps
+from postroom._gap_log import UncheckedGaps
 from postroom.broker import (
     BrokerFeatures,
     DeadLetter,
@@ -72,8 +72,8 @@ from postroom.errors import (
     RefusedForNow,
     SettingsError,
 )
-from postroom.lane import lane_of
 from postroom.message import Message
+from postroom.store.lane import lane_of
 
 _REASON_BYTES = 8192
 """Bytes of `max_payload` reserved for a dead letter's reason."""

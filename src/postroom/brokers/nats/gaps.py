@@ -50,9 +50,9 @@ from datetime import datetime
 from hashlib import sha256
 from typing import Any, Self
 
+from postroom._gap_log import NOT_CHECKED_WARNING, UncheckedGaps
 from postroom._internal.logs import get_logger
 from postroom._internal.tasks import cancel_until_done
-from postroom.abilities.gap_log import NOT_CHECKED_WARNING, UncheckedGaps
 from postroom.broker import Gap
 from postroom.brokers.client import StorageFull
 from postroom.brokers.nats.connection import NotPermitted

@@ -28,7 +28,7 @@ from postroom.brokers.nats.jetstream import (
 from postroom.brokers.nats.mapping import is_subject
 from postroom.brokers.sources import DEFAULT_SOURCE, with_state
 from postroom.errors import SettingsError
-from postroom.lane import LANES
+from postroom.store.lane import LANES
 
 _LONGEST_NAME = 255
 _SECOND = 1_000_000_000

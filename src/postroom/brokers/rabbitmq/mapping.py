@@ -52,8 +52,8 @@ from postroom.brokers.rabbitmq.fields import (
 from postroom.brokers.rabbitmq.frames import Properties, Table, number_value, text_value
 from postroom.codecs import received
 from postroom.errors import RefusedForGood
-from postroom.lane import LANES, lane_of
 from postroom.message import FIELDS, NO_HEADERS, SENSITIVE, Message
+from postroom.store.lane import LANES, lane_of
 
 PREFIX = "postroom-"
 KEY, VERSION = b"postroom-key", b"postroom-version"

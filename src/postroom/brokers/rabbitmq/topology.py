@@ -37,7 +37,7 @@ from pamqp.common import FieldTable
 
 from postroom.broker import Source, TopologyPart
 from postroom.brokers.rabbitmq.mapping import LANE
-from postroom.lane import LANES
+from postroom.store.lane import LANES
 
 QueueType = Literal["classic", "quorum"]
 _Arguments = tuple[tuple[str, str | int], ...]

@@ -7,9 +7,9 @@ from typing import Any
 
 from redis.exceptions import ResponseError
 
+from postroom._gap_log import UncheckedGaps
 from postroom._internal.clock import nearest_moment
 from postroom._internal.logs import get_logger
-from postroom.abilities.gap_log import UncheckedGaps
 from postroom.broker import ALL_TOPICS, DeadLetter, Gap, QueueStatus, Sample
 from postroom.brokers.client import selection, take
 from postroom.brokers.mapping import decode_text

@@ -11,8 +11,8 @@ from itertools import count
 from secrets import token_hex
 from typing import Literal
 
+from postroom._gap_log import UncheckedGaps
 from postroom._internal.clock import check_span
-from postroom.abilities.gap_log import UncheckedGaps
 from postroom.broker import (
     APPLY,
     BrokerFeatures,

@@ -32,7 +32,7 @@ from postroom.brokers.redis.protocol import (
 from postroom.brokers.redis.scripts import Script
 from postroom.brokers.redis.topology import OWN_CONSUMERS, Names
 from postroom.errors import BrokerUnavailable, TopologyMissing
-from postroom.lane import lane_of
+from postroom.store.lane import lane_of
 
 _MAX_LUA_ARGUMENTS = 7000
 """The most arguments that a Lua script can safely unpack into one command."""

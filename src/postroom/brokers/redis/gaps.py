@@ -22,8 +22,8 @@ from collections import Counter
 from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 from contextlib import suppress
 
+from postroom._gap_log import NOT_CHECKED_WARNING
 from postroom._internal.logs import get_logger
-from postroom.abilities.gap_log import NOT_CHECKED_WARNING
 from postroom.broker import Gap
 from postroom.brokers.redis import scripts
 from postroom.brokers.redis.client import Client

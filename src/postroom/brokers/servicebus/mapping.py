@@ -39,8 +39,8 @@ from postroom.brokers.servicebus import fields
 from postroom.brokers.servicebus.fields import fits
 from postroom.codecs import received
 from postroom.errors import RefusedForGood
-from postroom.lane import lane_of
 from postroom.message import FIELDS, NO_HEADERS, REPLAY, Message
+from postroom.store.lane import lane_of
 
 ID, KEY = "postroom-id", "postroom-key"
 """Hold the id and the key if `MessageId` and `SessionId` differ from them."""

@@ -14,7 +14,6 @@ from uuid import uuid4
 
 from postroom._internal.clock import LONGEST_TIMEOUT, Clock, SystemClock, check_span, to_micros
 from postroom._internal.tasks import discard_error
-from postroom.abilities.erasing import BrokerCopy, Subject
 from postroom.broker import BrokerFeatures, DeadLetter, Delivery, Destination, QueueStatus
 from postroom.brokers.client import check_positive
 from postroom.brokers.results import attempt_in_order
@@ -29,6 +28,7 @@ from postroom.brokers.sqlite.watcher import Watcher
 from postroom.brokers.sqlite.worker import Work, Worker
 from postroom.errors import BrokerError, BrokerUnavailable, OutcomeUnknown
 from postroom.message import Message
+from postroom.store.erasing import BrokerCopy, Subject
 
 _ABANDONED: list[Worker] = []
 _HEARTBEATS_PER_LEASE = 4

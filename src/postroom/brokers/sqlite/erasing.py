@@ -3,10 +3,10 @@
 from collections.abc import Sequence
 from sqlite3 import Connection
 
-from postroom.abilities.erasing import BrokerCopy, Subject
 from postroom.brokers.sqlite.deliveries import withdraw
 from postroom.brokers.sqlite.mapping import COLUMNS, from_row
 from postroom.chain import OUTBOX
+from postroom.store.erasing import BrokerCopy, Subject
 
 # The key of a foreign CloudEvent is only in its headers or its envelope.
 _MAY_HAVE_KEY = """

@@ -7,8 +7,6 @@ from typing import Annotated
 
 import typer
 
-from postroom.abilities.external import error_of
-from postroom.abilities.running_rows import shown_state
 from postroom.cli.exit_codes import InvalidUsage
 from postroom.cli.filters import Key, Limit, Type, parse_selection
 from postroom.cli.loader import Consumers
@@ -25,12 +23,14 @@ from postroom.cli.output import (
 from postroom.cli.runtime import Json, examples
 from postroom.cli.suggestions import command_line
 from postroom.cli.targets import Target, Targets, outbox_field, run_on_targets
+from postroom.desk.running_rows import shown_state
 from postroom.message import Entry, State
 from postroom.operations import Search, SearchResult, Selection
 from postroom.operations.dead.sources import NEVER
 from postroom.operations.notices import Notice, first_line
 from postroom.route import type_title
 from postroom.store import route_title
+from postroom.store.external import error_of
 
 app = typer.Typer()
 

@@ -8,7 +8,6 @@ from pathlib import Path
 import typer
 
 from postroom._internal.redact import redacted
-from postroom.abilities.optional import Abilities
 from postroom.app import Postroom, driver_url
 from postroom.checks.broker import uses_default_broker
 from postroom.checks.store import alembic
@@ -40,6 +39,7 @@ from postroom.outboxes.outboxes import sample_of
 from postroom.route import DEFAULT_BROKER, Routes
 from postroom.settings import FILE, PREFIX, Settings, resolve_sqlite_url
 from postroom.store import Store
+from postroom.store.optional import Abilities
 
 app = typer.Typer()
 

@@ -7,8 +7,6 @@ from typing import Annotated, Any
 
 import typer
 
-from postroom.abilities.optional import Abilities
-from postroom.abilities.running_rows import shown_state
 from postroom.app import Postroom
 from postroom.cli.commands.find import Complete, print_search_notices
 from postroom.cli.exit_codes import CommandFailed, Exit, suggesting
@@ -37,6 +35,7 @@ from postroom.cli.runtime import (
     run,
 )
 from postroom.cli.suggestions import repair_line
+from postroom.desk.running_rows import shown_state
 from postroom.errors import MessageNotFound
 from postroom.message import Entry, Message, State
 from postroom.operations import ConsumerOutcome, Operations, Repair, Timeline, TimelineStep
@@ -47,6 +46,7 @@ from postroom.operations.running import running_messages
 from postroom.operations.selection import UNSTORABLE, spellings
 from postroom.route import task_name
 from postroom.store import consumer_of, inbox_route, route_title
+from postroom.store.optional import Abilities
 
 app = typer.Typer()
 

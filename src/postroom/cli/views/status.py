@@ -9,13 +9,10 @@ from typing import Any
 from rich.console import Group, RenderableType
 from rich.text import Text
 
-from postroom.abilities.tasks import ScheduleRecord
-from postroom.abilities.workers import SkipCount
 from postroom.broker import QueueStatus
 from postroom.checks.finding import POSTROOM, Program
 from postroom.cli.outboxes import about, outboxes_by_item
 from postroom.cli.output import age, build_table, format_time, printable, reworded
-from postroom.lane import LANES
 from postroom.message import State
 from postroom.operations import BrokerStatus, RunningMessage, Status
 from postroom.operations.notices import with_outbox_option
@@ -26,6 +23,9 @@ from postroom.operations.status.problems import sentence_of
 from postroom.operations.status.totals import totals
 from postroom.route import DEFAULT_BROKER, type_title
 from postroom.store import Pause
+from postroom.store.lane import LANES
+from postroom.store.tasks import ScheduleRecord
+from postroom.store.workers import SkipCount
 
 _COLUMNS = ("outbox", "health", "unsent", "oldest", "queued", "stored", "dead", "relays")
 _LOCAL_COLUMNS = ("outbox", "health", "stored", "dead")

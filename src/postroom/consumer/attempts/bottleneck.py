@@ -4,12 +4,12 @@ import time
 from collections import Counter, deque
 from typing import NamedTuple
 
-from postroom.abilities.workers import Bottleneck
 from postroom.consumer.attempts.stats import Success, Totals
 from postroom.consumer.concurrency import slot_count
 from postroom.consumer.handler_functions import is_async
 from postroom.consumer.options import ConsumerOptions
 from postroom.store import driver_of
+from postroom.store.workers import Bottleneck
 
 _WINDOW = 10.0
 _MIN_WINDOW = 3.0

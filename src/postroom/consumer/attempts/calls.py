@@ -27,8 +27,6 @@ from typing import Any, cast
 from postroom import events
 from postroom._internal.cache import BoundedCache
 from postroom._printable import printable
-from postroom.abilities.store_extensions import CallGroups
-from postroom.abilities.workers import RecordsWorkers
 from postroom.chain import caused_by, clear_chain_block
 from postroom.connections import persistently_async
 from postroom.connections.await_check import AwaitCheck
@@ -58,6 +56,8 @@ from postroom.process.frames import clear_locals
 from postroom.process.handler_work import WorkingThread, work_of
 from postroom.retry import RetryAfter
 from postroom.store import InboxLookup
+from postroom.store.store_extensions import CallGroups
+from postroom.store.workers import RecordsWorkers
 
 _LEASE_CHECK = 1.0
 """The longest time in seconds between two looks at the lease."""

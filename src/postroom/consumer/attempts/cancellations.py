@@ -16,15 +16,15 @@ from collections.abc import Mapping
 
 from postroom._internal.clock import aligned
 from postroom._internal.logs import warn_once
-from postroom.abilities.optional import KeepsCancellations
-from postroom.abilities.reserved_rows import digest_of
-from postroom.abilities.workers import fingerprint
 from postroom.consumer.attempts.running import RunningAttempts
 from postroom.consumer.attempts.stopping import HandlerStopper
 from postroom.consumer.failures import CancelledByRequest
 from postroom.consumer.options import ConsumerOptions
 from postroom.consumer.result import Unavailable
 from postroom.errors import StoreError, StoreUnavailable
+from postroom.store.optional import KeepsCancellations
+from postroom.store.reserved_rows import digest_of
+from postroom.store.workers import fingerprint
 
 _STILL_CANCELLED = (
     "a cancelled message has arrived, and becomes a dead letter without running, also after "

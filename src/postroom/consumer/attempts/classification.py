@@ -11,7 +11,6 @@ from contextlib import suppress
 from postroom._internal.cache import BoundedCache
 from postroom._internal.clock import Clock
 from postroom._printable import printable
-from postroom.abilities.reserved_rows import AWAITS_PEER
 from postroom.connections.commit_guard import EndedByHandler
 from postroom.connections.outages import (
     caused_by_data,
@@ -44,7 +43,8 @@ from postroom.consumer.versions import VersionGapError
 from postroom.errors import CodecUnavailable, HandlerTimeout, SettingsError
 from postroom.message import Message
 from postroom.retry import RetryAfter
-from postroom.statement import Statement
+from postroom.store.reserved_rows import AWAITS_PEER
+from postroom.store.statement import Statement
 
 _MAX_UNCOUNTED = 5
 _MIN_SECONDS = 10.0

@@ -27,8 +27,8 @@ from postroom.errors import HandlerTimeout, NoTransaction, StoreUnavailable
 from postroom.events import Handling, RolledBack
 from postroom.inbox import SeenBefore
 from postroom.message import Message
-from postroom.statement import Statement
 from postroom.store import driver_of
+from postroom.store.statement import Statement
 
 _CLEANUP_SECONDS = 2.0
 _COMMIT_FIX = "leave the commit to the consumer; for parts that may fail use a savepoint"

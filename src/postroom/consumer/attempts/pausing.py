@@ -8,9 +8,9 @@ from collections.abc import Callable, Collection
 from dataclasses import dataclass
 from datetime import datetime
 
-from postroom.abilities.workers import PausingMessage
 from postroom.consumer.attempts.request import Attempt
 from postroom.consumer.result import Unavailable
+from postroom.store.workers import PausingMessage
 
 _FORGET_AFTER = 45.0
 """Seconds without another attempt, after which another worker has probably ended the message."""

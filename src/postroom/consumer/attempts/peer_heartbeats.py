@@ -7,10 +7,10 @@ from collections.abc import Sequence
 from contextlib import suppress
 from typing import cast
 
-from postroom.abilities.workers import RecordsWorkers, Worker
 from postroom.consumer.attempts.running import RunningAttempts
 from postroom.consumer.options import ConsumerOptions
 from postroom.errors import StoreError
+from postroom.store.workers import RecordsWorkers, Worker
 
 
 class PeerHeartbeats:

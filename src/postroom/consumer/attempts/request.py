@@ -5,16 +5,16 @@ from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from typing import NamedTuple, Protocol
 
-from postroom.abilities.workers import HandOver
 from postroom.consumer.attempts.admission import Admission
 from postroom.consumer.registration import Registration
 from postroom.consumer.result import AttemptOutcome
 from postroom.consumer.scope import ContextScope
 from postroom.consumer.transactions.commit_check import NO_BACKLOG, Backlog
 from postroom.errors import HandlerTimeout
-from postroom.lane import Lane
 from postroom.message import Entry, Message
 from postroom.process.frames import clear_locals
+from postroom.store.lane import Lane
+from postroom.store.workers import HandOver
 from postroom.tracing import NO_SPAN, ProcessSpan
 
 

@@ -3,11 +3,11 @@
 from collections.abc import Container, Iterable
 
 from postroom._internal.skips import TypeLabels, type_label
-from postroom.abilities.skip_advice import ALL_TYPES, rule_for_type, title_and_type
-from postroom.abilities.workers import RuleStats
 from postroom.consumer.options import ConsumerOptions
+from postroom.consumer.skip_advice import ALL_TYPES, rule_for_type, title_and_type
 from postroom.ids import FieldRule, every_delivery, native, own, position
 from postroom.message import Message
+from postroom.store.workers import RuleStats
 
 
 class RuleCounts:

@@ -15,7 +15,7 @@ from dataclasses import dataclass, replace
 from weakref import WeakSet
 
 from postroom._internal.clock import aligned
-from postroom.abilities.long_attempts import LONG, RunningHandler
+from postroom._long_attempts import LONG, RunningHandler
 from postroom.connections.idle import IDLE_SECONDS, handler_pools
 from postroom.consumer.attempts.pausing import PausingMessages
 from postroom.consumer.attempts.request import Attempt

@@ -8,10 +8,10 @@ from datetime import datetime
 
 from postroom import events
 from postroom._internal.skips import TypeLabels
-from postroom.abilities.reserved_rows import HAS_EXPIRED
-from postroom.abilities.workers import SkipCount, Worker
 from postroom.consumer.failures import skip_event
 from postroom.message import Message
+from postroom.store.reserved_rows import HAS_EXPIRED
+from postroom.store.workers import SkipCount, Worker
 
 _KEPT = 7 * 24 * 3600.0
 """Seconds after its last skip for which a count is kept."""

@@ -11,7 +11,6 @@ from uuid import UUID
 
 from postroom._observers import Observers
 from postroom._printable import printable
-from postroom.abilities.workers import FinishedAttempt, HandlerStats, Worker, fingerprint
 from postroom.consumer.attempts.request import Attempt
 from postroom.consumer.attempts.skips import Skips
 from postroom.consumer.failures import CancelledByRequest
@@ -20,6 +19,7 @@ from postroom.consumer.result import Failed, Result
 from postroom.events import Noted
 from postroom.message import Message
 from postroom.retry import RetryAfter
+from postroom.store.workers import FinishedAttempt, HandlerStats, Worker, fingerprint
 
 _WINDOW = 300.0
 """The counts cover between one and two windows of this many seconds."""

@@ -15,11 +15,11 @@ from collections.abc import Mapping
 from contextlib import suppress
 
 from postroom._internal.cache import BoundedCache
-from postroom.abilities.browsing import BLOCK, Browsable, Checksum
 from postroom.connections.commit_guard import ENDED_BY_HANDLER
 from postroom.consumer.options import ConsumerOptions
 from postroom.errors import StoreError
 from postroom.store import inbox_route
+from postroom.store.browsing import BLOCK, Browsable, Checksum
 
 _MAX_ROWS = 10_000
 """How many of the newest dead letters are looked at."""

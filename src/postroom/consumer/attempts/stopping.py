@@ -15,7 +15,6 @@ from collections.abc import Mapping
 from threading import Thread
 
 from postroom._printable import printable
-from postroom.abilities.workers import fingerprint
 from postroom.connections.interrupts import roll_back_own_transactions
 from postroom.connections.tracked_threads import (
     bypass_blocked_threads,
@@ -50,6 +49,7 @@ from postroom.process.replacement import (
     request_replacement,
     restarts_itself,
 )
+from postroom.store.workers import fingerprint
 
 _RETURN_WITHIN = 3.0
 """Seconds that a handler has to end after it was told, and again after it was interrupted."""

@@ -5,10 +5,10 @@ from collections.abc import Collection, Iterator
 from datetime import timedelta
 from functools import partial
 
+from postroom._gap_log import accepted_losses, is_accepted
 from postroom._internal.cache import BoundedCache
 from postroom._internal.patterns import is_misspelled_pattern, is_pattern, matches_pattern
 from postroom._observers import Observers
-from postroom.abilities.gap_log import accepted_losses, is_accepted
 from postroom.broker import Compacting, ExpiringPositions, SourceReader, Subscriber
 from postroom.consumer.derived import subscribes_to
 from postroom.consumer.failures import warning

@@ -62,10 +62,10 @@ from postroom.errors import (
     NoTransaction,
     StoreUnavailable,
 )
-from postroom.outcome import Dead, Retry
 from postroom.relay.plan import EXPIRED
 from postroom.retry import RetryAfter
 from postroom.store import Kept
+from postroom.store.outcome import Dead, Retry
 
 _log = get_logger("postroom")
 

@@ -3,8 +3,8 @@
 import asyncio
 from itertools import count
 
+from postroom._gap_log import RECORDED, accepted_losses, is_accepted, write_gap
 from postroom._observers import Observers
-from postroom.abilities.gap_log import RECORDED, accepted_losses, is_accepted, write_gap
 from postroom.broker import Gap
 from postroom.consumer.failures import warning
 from postroom.consumer.options import ConsumerOptions

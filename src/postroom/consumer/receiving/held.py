@@ -20,7 +20,6 @@ from contextlib import suppress
 from typing import Any
 
 from postroom._internal.tasks import wait_at_most
-from postroom.abilities.workers import Worker, fingerprint
 from postroom.broker import Delivery
 from postroom.consumer.attempts.shared import SharedParts
 from postroom.consumer.failures import warning
@@ -35,6 +34,7 @@ from postroom.consumer.receiving.identity import (
 )
 from postroom.consumer.receiving.ordering import KeyScheduler
 from postroom.consumer.receiving.running_rows import RunningRows
+from postroom.store.workers import Worker, fingerprint
 
 _REFILL = 0.1
 """Seconds for the broker to refill the window after deliveries were stored."""

@@ -11,14 +11,14 @@ from contextlib import suppress
 from dataclasses import replace
 from typing import Any, cast
 
-from postroom.abilities.optional import KeepsCancellations
-from postroom.abilities.reserved_rows import RUNNING_IN
-from postroom.abilities.workers import INTERRUPTED, HandOver, RecordsWorkers
 from postroom.consumer.attempts.shared import SharedParts
 from postroom.errors import StoreError
 from postroom.message import State
-from postroom.outcome import Dead, Retry, Settled
 from postroom.store import Kept, Query, Store, inbox_route
+from postroom.store.optional import KeepsCancellations
+from postroom.store.outcome import Dead, Retry, Settled
+from postroom.store.reserved_rows import RUNNING_IN
+from postroom.store.workers import INTERRUPTED, HandOver, RecordsWorkers
 
 _RELEASE_TIMEOUT = 1.0
 

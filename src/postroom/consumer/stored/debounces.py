@@ -10,7 +10,6 @@ import math
 from itertools import takewhile
 
 from postroom._internal.cache import BoundedCache
-from postroom.abilities.debouncing import Debounces, QueuedRow
 from postroom.codecs.unique import debounce_name
 from postroom.consumer.attempts.request import Attempt
 from postroom.consumer.attempts.shared import SharedParts
@@ -18,6 +17,7 @@ from postroom.consumer.result import AttemptOutcome, Result
 from postroom.consumer.stored.read_ahead import Row
 from postroom.errors import StoreError
 from postroom.message import Entry, State
+from postroom.store.debouncing import Debounces, QueuedRow
 
 _MAX_COVERED = 500
 """How many calls one run can stand for."""

@@ -4,11 +4,11 @@ import asyncio
 import math
 import time
 
-from postroom.abilities.optional import KeepsCancellations
-from postroom.abilities.running_rows import DISCARD_NOTICED_WITHIN
 from postroom.consumer.stored.read_ahead import ReadAhead
+from postroom.desk.running_rows import DISCARD_NOTICED_WITHIN
 from postroom.errors import StoreError
 from postroom.store import Store
+from postroom.store.optional import KeepsCancellations
 
 
 class Discards:

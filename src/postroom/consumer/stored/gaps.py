@@ -8,7 +8,6 @@ from datetime import datetime, timedelta
 
 from postroom import events
 from postroom._internal.tasks import cancel_until_done, task_group
-from postroom.abilities.reserved_rows import waits_for_version
 from postroom.consumer.attempts.shared import SharedParts
 from postroom.consumer.receiving.catch_up import CatchUp
 from postroom.consumer.versions import (
@@ -17,8 +16,9 @@ from postroom.consumer.versions import (
     VersionGapError,
 )
 from postroom.message import Entry, Message, State
-from postroom.outcome import Retry
 from postroom.store import Query, Store
+from postroom.store.outcome import Retry
+from postroom.store.reserved_rows import waits_for_version
 
 _IMMEDIATELY = timedelta(0)
 _MAX_DELAY = timedelta(seconds=30)

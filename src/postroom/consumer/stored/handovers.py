@@ -24,17 +24,17 @@ from postroom._internal.cache import BoundedCache
 from postroom._internal.logs import get_logger
 from postroom._internal.tasks import to_its_end
 from postroom._printable import printable
-from postroom.abilities.reserved_rows import AWAITS_KEY
-from postroom.abilities.workers import INTERRUPTED, HandOver, RecordsWorkers, running_in
 from postroom.consumer.attempts.shared import SharedParts
 from postroom.consumer.stored.outcomes import HANDLED
 from postroom.consumer.stored.read_ahead import ReadAhead, Row
 from postroom.errors import StoreError
-from postroom.lane import Lane
 from postroom.message import Entry, State, is_sensitive
-from postroom.outcome import Outcome, Retry, Settled
 from postroom.relay.leases import LaneLeases
 from postroom.store import Query, Store, inbox_route
+from postroom.store.lane import Lane
+from postroom.store.outcome import Outcome, Retry, Settled
+from postroom.store.reserved_rows import AWAITS_KEY
+from postroom.store.workers import INTERRUPTED, HandOver, RecordsWorkers, running_in
 
 _LOST = (
     "%s runs again, because %s was killed or lost during it; that counts no attempt, so if it "

@@ -15,7 +15,7 @@ from postroom.consumer.attempts.shared import SharedParts
 from postroom.consumer.attempts.stats import moments
 from postroom.consumer.concurrency import slot_count
 from postroom.consumer.failures import TimeLimitError
-from postroom.outcome import Retry
+from postroom.store.outcome import Retry
 
 _POSTPONED = "it waits for a slot, because its handler keeps exceeding its time limit"
 _SPACING, _MAX_SPREAD = timedelta(milliseconds=50), timedelta(minutes=5)

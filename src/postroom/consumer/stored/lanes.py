@@ -5,13 +5,13 @@ from dataclasses import dataclass
 from datetime import datetime
 
 from postroom._internal.cache import BoundedCache
-from postroom.abilities.store_extensions import Load
 from postroom.consumer.attempts.shared import SharedParts
 from postroom.consumer.options import ConsumerOptions
 from postroom.consumer.stored.read_ahead import Key, ReadAhead, Row
-from postroom.lane import Lane
 from postroom.relay.leases import LaneLeases
 from postroom.store import inbox_route
+from postroom.store.lane import Lane
+from postroom.store.store_extensions import Load
 
 
 class OccupiedLanes:

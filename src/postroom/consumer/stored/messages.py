@@ -12,7 +12,6 @@ from typing import cast
 from postroom import events
 from postroom._internal.tasks import task_group, wait_at_most
 from postroom._observers import Observers
-from postroom.abilities.store_extensions import LOAD_AWARE_DRIVERS
 from postroom.consumer.attempts.shared import SharedParts
 from postroom.consumer.options import ConsumerOptions
 from postroom.consumer.receiving.catch_up import CatchUp
@@ -29,6 +28,7 @@ from postroom.message import State
 from postroom.relay import RelayOptions
 from postroom.relay.lane_owner import LaneOwner
 from postroom.store import Query, Store, driver_of, inbox_route
+from postroom.store.store_extensions import LOAD_AWARE_DRIVERS
 
 _CANCEL_SECONDS = 0.1
 

@@ -6,7 +6,6 @@ from dataclasses import replace
 from postroom import events
 from postroom._derived_ids import REPROCESS
 from postroom._internal.cache import BoundedCache
-from postroom.abilities.tasks import TICK
 from postroom.codecs.revisions import UnknownRevision
 from postroom.codecs.unique import DEBOUNCE
 from postroom.consumer.attempts.admission import Admission
@@ -25,10 +24,11 @@ from postroom.consumer.transactions.locks import LockTimeoutError
 from postroom.consumer.versions import VersionGapError
 from postroom.errors import UnknownType
 from postroom.message import Entry, Message
-from postroom.outcome import Dead, Outcome, Retry, Sent
 from postroom.relay.plan import EXPIRED
 from postroom.retry import RetryAfter
 from postroom.store import Query, Store
+from postroom.store.outcome import Dead, Outcome, Retry, Sent
+from postroom.store.tasks import TICK
 
 HANDLED = Sent()
 """The outcome of a committed message. Compare with `is`: its settle must check the server."""

@@ -13,13 +13,13 @@ from collections.abc import Callable, Container, Iterable, Iterator, Sequence
 from dataclasses import dataclass
 from itertools import islice
 
-from postroom.abilities.workers import HandOver
 from postroom.consumer.attempts.request import Attempt
 from postroom.consumer.result import Unavailable
-from postroom.lane import Lane
 from postroom.message import Entry, Message
-from postroom.outcome import Dead, Outcome, Retry
 from postroom.relay.plan import EXPIRED
+from postroom.store.lane import Lane
+from postroom.store.outcome import Dead, Outcome, Retry
+from postroom.store.workers import HandOver
 
 Key = str | int
 """A message's key; without one, its seq."""

@@ -11,11 +11,11 @@ from postroom.consumer.attempts.shared import SharedParts
 from postroom.consumer.concurrency import slot_count
 from postroom.consumer.failures import warning
 from postroom.consumer.stored.read_ahead import ReadAhead, Row
-from postroom.lane import LANES, Lane
 from postroom.message import Entry
 from postroom.relay import RelayOptions
 from postroom.relay.in_flight import assumed_busy
 from postroom.relay.leases import LaneLeases
+from postroom.store.lane import LANES, Lane
 
 SETTLE_DELAY = 0.25
 """Seconds for which successes are collected while other handlers run."""

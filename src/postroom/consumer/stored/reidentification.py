@@ -15,7 +15,6 @@ from dataclasses import replace
 
 from postroom import events
 from postroom._internal.cache import BoundedCache
-from postroom.abilities.workers import running_in
 from postroom.consumer.attempts.shared import SharedParts
 from postroom.consumer.derived import failure_policy
 from postroom.consumer.failures import skip_event
@@ -24,8 +23,9 @@ from postroom.consumer.receiving.identity import UnidentifiedError
 from postroom.consumer.result import Unavailable
 from postroom.errors import CodecUnavailable, StoreError
 from postroom.message import Entry, Message, State
-from postroom.outcome import Dead, Outcome, Sent
 from postroom.store import IDENTIFIED_AGAIN, Query, Reidentifies, Store, inbox_route
+from postroom.store.outcome import Dead, Outcome, Sent
+from postroom.store.workers import running_in
 
 Verdicts = dict[int, Outcome | Unavailable]
 """By seq."""

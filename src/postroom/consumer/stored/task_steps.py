@@ -3,8 +3,6 @@
 from collections.abc import Callable
 from datetime import datetime, timedelta
 
-from postroom.abilities.reserved_rows import HAS_EXPIRED
-from postroom.abilities.tasks import TICK
 from postroom.codecs.unique import DEBOUNCE
 from postroom.consumer.attempts.request import Attempt
 from postroom.consumer.attempts.shared import SharedParts
@@ -17,8 +15,10 @@ from postroom.consumer.stored.read_ahead import ReadAhead, Row
 from postroom.consumer.stored.ticks import StaleTicks
 from postroom.consumer.task_rules import ERROR
 from postroom.message import Entry, made_at
-from postroom.outcome import Outcome
 from postroom.relay.plan import EXPIRED, Plan
+from postroom.store.outcome import Outcome
+from postroom.store.reserved_rows import HAS_EXPIRED
+from postroom.store.tasks import TICK
 
 _MAX_CLOCK_SKEW = timedelta(minutes=1)
 

@@ -9,9 +9,6 @@ from dataclasses import dataclass, field, replace
 from datetime import datetime
 from typing import cast
 
-from postroom.abilities.optional import Abilities
-from postroom.abilities.reserved_rows import lacks_handler
-from postroom.abilities.tasks import is_replayed, skip_detail, tick_time
 from postroom.consumer.attempts.admission import Admission
 from postroom.consumer.attempts.shared import SharedParts
 from postroom.consumer.failures import reason_of, warning
@@ -20,9 +17,12 @@ from postroom.consumer.stored.read_ahead import ReadAhead, Row
 from postroom.consumer.task_rules import TaskRules
 from postroom.consumer.transactions.executor import Transaction, Work
 from postroom.errors import StoreError, StoreUnavailable
-from postroom.lane import Lane, Pause
 from postroom.message import SENSITIVE
 from postroom.schedule import Missed, Schedule, is_skipped
+from postroom.store.lane import Lane, Pause
+from postroom.store.optional import Abilities
+from postroom.store.reserved_rows import lacks_handler
+from postroom.store.tasks import is_replayed, skip_detail, tick_time
 
 _GRANTS = "its role needs select on postroom_schedule, and insert on postroom_audit"
 

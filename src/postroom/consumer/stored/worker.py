@@ -26,10 +26,6 @@ from functools import partial
 from postroom import events
 from postroom._internal.cache import BoundedCache
 from postroom._observers import Observers
-from postroom.abilities.failover import CommitsLostError, OtherServerError
-from postroom.abilities.reserved_rows import LEASE_LOST, met_other_attempt
-from postroom.abilities.store_extensions import LOAD_AWARE_DRIVERS, Load
-from postroom.abilities.workers import INTERRUPTED, running_in
 from postroom.consumer.attempts.admission import NOT_ADMITTED, Admission, RateToken, Slot
 from postroom.consumer.attempts.request import Attempt, LeasedRow
 from postroom.consumer.attempts.shared import SharedParts
@@ -50,9 +46,7 @@ from postroom.consumer.stored.reidentification import Reidentification, Verdicts
 from postroom.consumer.stored.task_steps import TaskSteps
 from postroom.consumer.transactions.commit_check import Backlog
 from postroom.errors import StoreError
-from postroom.lane import Lane
 from postroom.message import Entry
-from postroom.outcome import Dead, Outcome, Retry, Settled
 from postroom.relay import RelayOptions, Step
 from postroom.relay.leases import LaneLeases
 from postroom.relay.plan import EXPIRED, plan
@@ -60,6 +54,12 @@ from postroom.relay.route_worker import RouteWorker, may_settle_again
 from postroom.relay.unread_lanes import UnreadLanes
 from postroom.route import Route
 from postroom.store import Store, TokenBuckets, driver_of, inbox_route
+from postroom.store.failover import CommitsLostError, OtherServerError
+from postroom.store.lane import Lane
+from postroom.store.outcome import Dead, Outcome, Retry, Settled
+from postroom.store.reserved_rows import LEASE_LOST, met_other_attempt
+from postroom.store.store_extensions import LOAD_AWARE_DRIVERS, Load
+from postroom.store.workers import INTERRUPTED, running_in
 
 _EXPIRY_GRACE = timedelta(seconds=1)
 """How long after its expiry a message that was taken in time may start.

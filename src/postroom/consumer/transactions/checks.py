@@ -7,8 +7,6 @@ would look like a failover, and a delivery could overtake a stored message of it
 from contextlib import suppress
 from datetime import timedelta
 
-from postroom.abilities.reserved_rows import probe_id
-from postroom.abilities.store_extensions import CallGroups
 from postroom.connections.outages import caused_by_server, outage
 from postroom.connections.transaction import JoinedTransaction
 from postroom.consumer.failures import inbox_error, reason_of
@@ -23,8 +21,10 @@ from postroom.consumer.transactions.executor import (
 )
 from postroom.diagnostics import Problem
 from postroom.errors import StoreError, StoreUnavailable
-from postroom.statement import Statement
 from postroom.store import Local, Located, SnapshotCheck, Store, driver_of
+from postroom.store.reserved_rows import probe_id
+from postroom.store.statement import Statement
+from postroom.store.store_extensions import CallGroups
 
 _IS_READ_COMMITTED = Statement(
     "select 1 where current_setting('transaction_isolation') = 'read committed'", [{}]

@@ -14,8 +14,6 @@ from functools import partial
 from itertools import count
 from typing import NamedTuple, cast
 
-from postroom.abilities.reserved_rows import probe_id
-from postroom.abilities.store_extensions import CallGroups
 from postroom.connections.asyncpg import checked_commit
 from postroom.connections.detect import SUPPRESSED
 from postroom.connections.outages import conflict
@@ -38,8 +36,10 @@ from postroom.consumer.transactions.shared_steps import SharedStep
 from postroom.diagnostics import Problem
 from postroom.errors import StoreError, StoreUnavailable
 from postroom.message import Message
-from postroom.statement import Statement
 from postroom.store import StartLookup
+from postroom.store.reserved_rows import probe_id
+from postroom.store.statement import Statement
+from postroom.store.store_extensions import CallGroups
 from postroom.tracing import ProcessSpan
 
 HandledMessages = Callable[[], Sequence[Message]]

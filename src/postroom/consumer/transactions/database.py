@@ -15,8 +15,6 @@ from postroom import events
 from postroom._derived_ids import RowCheck
 from postroom._observers import Observers
 from postroom._printable import printable
-from postroom.abilities.failover import OtherServerError
-from postroom.abilities.reserved_rows import probe_id
 from postroom.connections import persistently_async
 from postroom.connections.interrupts import note_pool
 from postroom.connections.logins import explain_timeout
@@ -61,9 +59,7 @@ from postroom.consumer.transactions.locks import LockWaits
 from postroom.consumer.transactions.server_fence import ServerFence
 from postroom.errors import SettingsError, StoreError, StoreUnavailable
 from postroom.inbox import Inbox
-from postroom.lane import Lane
 from postroom.message import Message
-from postroom.statement import Statement
 from postroom.store import (
     Addressed,
     HandlerChecks,
@@ -73,6 +69,10 @@ from postroom.store import (
     Writer,
     inbox_route,
 )
+from postroom.store.failover import OtherServerError
+from postroom.store.lane import Lane
+from postroom.store.reserved_rows import probe_id
+from postroom.store.statement import Statement
 from postroom.tracing import NO_SPAN, ProcessSpan
 
 _MAX_DISCARDS, _DISCARD_SECONDS = 32, 0.5

@@ -70,8 +70,8 @@ from postroom.errors import HandlerTimeout, SettingsError
 from postroom.message import Message
 from postroom.outbox import Outbox, PreparedPut, SyncOutbox
 from postroom.process.handler_work import WorkingThread, work_of
-from postroom.statement import Statement
 from postroom.store import driver_of
+from postroom.store.statement import Statement
 from postroom.tracing import NO_SPAN, ProcessSpan
 
 _log = get_logger("postroom.consumer")

@@ -13,13 +13,13 @@ from typing import Any
 from postroom import events
 from postroom._internal.cache import BoundedCache
 from postroom._observers import Observers
-from postroom.abilities.reserved_rows import LOCK_ADVICE, LOCKED
 from postroom.consumer.concurrency import slot_count
 from postroom.consumer.options import ConsumerOptions
 from postroom.consumer.transactions.executor import Interruptible, Transaction
 from postroom.errors import HandlerTimeout
 from postroom.message import Message
 from postroom.store import driver_of
+from postroom.store.reserved_rows import LOCK_ADVICE, LOCKED
 
 _LOCK_TIMEOUT = 2.0
 _MIN_DELAY, _MAX_DELAY = 1.0, 10.0

@@ -11,14 +11,6 @@ from collections.abc import Awaitable, Callable
 
 from postroom._internal.cache import BoundedCache
 from postroom._observers import Observers
-from postroom.abilities.failover import (
-    PAUSE_ACTOR,
-    PAUSE_REASON,
-    CommitsLostError,
-    HandledOn,
-    OtherServerError,
-)
-from postroom.abilities.store_extensions import MarksOnServer
 from postroom.connections.commit_guard import CommitGuard
 from postroom.connections.interrupts import connection_ids
 from postroom.connections.transaction import JoinedTransaction
@@ -31,9 +23,17 @@ from postroom.consumer.transactions.checks import (
 )
 from postroom.errors import StoreError, StoreUnavailable
 from postroom.message import Entry
-from postroom.outcome import Settled, sent
 from postroom.relay.server_watch import ServerWatch
-from postroom.statement import Statement
+from postroom.store.failover import (
+    PAUSE_ACTOR,
+    PAUSE_REASON,
+    CommitsLostError,
+    HandledOn,
+    OtherServerError,
+)
+from postroom.store.outcome import Settled, sent
+from postroom.store.statement import Statement
+from postroom.store.store_extensions import MarksOnServer
 
 _TRUST_SECONDS = 0.1
 """How long a check of a connection is valid; no failover behind a proxy is that fast."""

@@ -26,11 +26,11 @@ from kombu.utils import json
 
 from postroom._internal.cache import BoundedCache
 from postroom._internal.logs import get_logger
-from postroom.abilities.optional import Abilities
 from postroom.errors import StoreError, StoreUnavailable, Undecodable
 from postroom.integrations.celery.recording import Publication, record
 from postroom.message import Message, made_at
 from postroom.store import Query, Store
+from postroom.store.optional import Abilities
 
 _COMMIT_SECONDS = 2.0
 """How long after its call the holder's transaction is assumed to be open."""

@@ -36,8 +36,8 @@ from postroom.integrations.django.conf import check_consumer_options, databases
 from postroom.integrations.django.consumer import DjangoConsumer
 from postroom.integrations.django.outbox import put_task
 from postroom.message import Message
-from postroom.outcome import Dead
 from postroom.route import local_type
+from postroom.store.outcome import Dead
 
 _OWN_OPTIONS = ("database", "atomic", "modules")
 _CANCEL_CHECK = 0.2

@@ -7,8 +7,8 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from postroom.events import Event
-from postroom.outcome import Settled
 from postroom.process import forks
+from postroom.store.outcome import Settled
 from postroom.stores.sql.dialect import Transaction
 from postroom.stores.sqlite import SqliteStore
 

@@ -15,13 +15,13 @@ from postroom.errors import BrokerError
 from postroom.lab.databases.base import Database
 from postroom.lab.roles.config import ProcessConfig
 from postroom.lab.shop import routes
-from postroom.lane import Lane
 from postroom.message import Entry, Message
 from postroom.outbox import SyncOutbox
-from postroom.outcome import Dead, Retry, Sent, Settled
 from postroom.relay import RelayBroker
-from postroom.statement import Statement
 from postroom.store import Store
+from postroom.store.lane import Lane
+from postroom.store.outcome import Dead, Retry, Sent, Settled
+from postroom.store.statement import Statement
 from postroom.stores.sqlite import SqliteStore
 
 MARK_FIRST = "mark-first"

@@ -20,9 +20,9 @@ from urllib.parse import quote
 import msgspec
 
 from postroom.errors import InvalidOperation
-from postroom.lane import lane_of
 from postroom.message import Entry, Message, State
 from postroom.operations.notices import Notice
+from postroom.store.lane import lane_of
 
 _SUFFIX = ".jsonl.gz"
 _DRAFT_SUFFIX = ".tmp"

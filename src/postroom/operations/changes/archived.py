@@ -9,7 +9,6 @@ from itertools import islice
 from pathlib import Path
 
 from postroom._internal.clock import to_micros
-from postroom.abilities.reconciling import SentRow
 from postroom.errors import InvalidOperation, MessageNotFound
 from postroom.message import Entry
 from postroom.operations.archive.files import (
@@ -38,6 +37,7 @@ from postroom.operations.selection import (
 )
 from postroom.operations.sources import Sources
 from postroom.store import Query, consumer_of
+from postroom.store.reconciling import SentRow
 
 _BATCH = 100
 

@@ -17,10 +17,8 @@ from typing import Literal, cast
 from postroom import ids
 from postroom._internal.arguments import check_arguments
 from postroom._printable import printable
-from postroom.abilities.reserved_rows import CANCELLED_BY, all_workers, digest_of
-from postroom.abilities.running_rows import is_handed_over
-from postroom.abilities.workers import RecordsWorkers, Worker, fingerprint
 from postroom.codecs.unique import debounce_name
+from postroom.desk.running_rows import is_handed_over
 from postroom.errors import (
     InvalidOperation,
     MessageNotFound,
@@ -38,6 +36,8 @@ from postroom.operations.timeline.build import Timeline, build_timeline
 from postroom.operations.timeline.outcomes import ConsumerOutcome
 from postroom.route import task_name
 from postroom.store import Query, consumer_of, inbox_route
+from postroom.store.reserved_rows import CANCELLED_BY, all_workers, digest_of
+from postroom.store.workers import RecordsWorkers, Worker, fingerprint
 
 CancelOutcome = Literal[
     "cancelled",

@@ -26,9 +26,6 @@ from pathlib import Path
 from typing import Literal, cast
 
 from postroom._internal.arguments import check_arguments
-from postroom.abilities.erasing import ERASED, BrokerCopy, Erasable, ErasableBroker, KeyRow, Subject
-from postroom.abilities.external import VERIFIED_ONLY, Replicating
-from postroom.abilities.reserved_rows import PruneRecord, notes_id
 from postroom.app import Postroom
 from postroom.consumer import Consumer
 from postroom.errors import InvalidOperation
@@ -42,6 +39,9 @@ from postroom.operations.running import read_workers
 from postroom.operations.selection import UNSTORABLE
 from postroom.operations.sources import Database, Sources
 from postroom.store import Query, Store, driver_of
+from postroom.store.erasing import ERASED, BrokerCopy, Erasable, ErasableBroker, KeyRow, Subject
+from postroom.store.external import VERIFIED_ONLY, Replicating
+from postroom.store.reserved_rows import PruneRecord, notes_id
 
 Unsent = Literal["discard", "keep"]
 

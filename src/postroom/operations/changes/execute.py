@@ -9,8 +9,8 @@ from typing import Protocol, runtime_checkable
 from postroom._internal.arguments import check_arguments
 from postroom._internal.clock import nearest_moment
 from postroom._observers import Observers
-from postroom.abilities.running_rows import DISCARD_NOTICED_WITHIN, are_running, running_rows
-from postroom.desk import Desk
+from postroom.desk.desk import Desk
+from postroom.desk.running_rows import DISCARD_NOTICED_WITHIN, are_running, running_rows
 from postroom.errors import InvalidOperation, StoreError
 from postroom.events import DeskActed
 from postroom.message import State

@@ -4,8 +4,6 @@ from collections import defaultdict
 from collections.abc import AsyncIterator, Collection, Iterator, Sequence
 from dataclasses import replace
 
-from postroom.abilities.erasing import KeyRow
-from postroom.abilities.optional import Abilities
 from postroom.consumer.failure_hooks import (
     CALL_KEY,
     call_id_of,
@@ -22,6 +20,8 @@ from postroom.operations.selection import scan_rows
 from postroom.operations.sources import Database, Sources
 from postroom.route import task_name, type_title
 from postroom.store import Query, Store, consumer_of
+from postroom.store.erasing import KeyRow
+from postroom.store.optional import Abilities
 
 _UNSENT = tuple(state for state in State if state is not State.SENT)
 _PAGE = 200

@@ -7,7 +7,7 @@ from datetime import datetime, timedelta
 from functools import partial
 from typing import cast
 
-from postroom.abilities.gap_log import RECORDED, write_gap
+from postroom._gap_log import RECORDED, write_gap
 from postroom.broker import ALL_TOPICS, Builder, DeadLetter, Delivery, GapReporter, Keeper, Sample
 from postroom.checks.takeovers import covers
 from postroom.consumer.receiving.delivery import stored_row
@@ -20,8 +20,8 @@ from postroom.operations.changes.consumer_change import Progress
 from postroom.operations.changes.drain import Drain, idle_queues
 from postroom.operations.changes.move_plan import FOREVER, NEVER, MovePlan, Side
 from postroom.operations.groups import queue_size
-from postroom.outcome import Dead
 from postroom.store import Kept
+from postroom.store.outcome import Dead
 
 _DEAD_LETTERS_PER_TRANSACTION = 200
 _LAST_DRAINS = 3

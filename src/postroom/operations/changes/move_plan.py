@@ -7,10 +7,6 @@ from datetime import UTC, datetime, timedelta
 from typing import cast
 
 from postroom._internal.settings_reader import suggestion
-from postroom.abilities.moving import ConsumerTables, consumer_tables
-from postroom.abilities.skip_advice import total_skips
-from postroom.abilities.type_history import type_histories
-from postroom.abilities.workers import SkipCount, TypeHistory
 from postroom.app.wiring import resources_of
 from postroom.broker import ALL_TOPICS, Broker, Keeper, QueueStatus, Source
 from postroom.checks.takeovers import (
@@ -27,7 +23,9 @@ from postroom.checks.takeovers import (
 )
 from postroom.consumer import Consumer
 from postroom.consumer.derived import deliveries_pass_stored, introduce_consumer
+from postroom.consumer.skip_advice import total_skips
 from postroom.consumer.topics import topics_of
+from postroom.consumer.type_history import type_histories
 from postroom.consumer.versions import ParkGaps
 from postroom.errors import ConsumerNotFound, InvalidOperation, UnknownType
 from postroom.ids import every_delivery
@@ -40,6 +38,8 @@ from postroom.operations.notices import counted
 from postroom.operations.sources import Database, Sources
 from postroom.route import Routes, retyped, task_name, type_title
 from postroom.store import Pausable, Pause, Store, inbox_route
+from postroom.store.moving import ConsumerTables, consumer_tables
+from postroom.store.workers import SkipCount, TypeHistory
 
 Histories = Mapping[str, TypeHistory]
 NEVER = datetime(1970, 1, 1, tzinfo=UTC)

@@ -7,20 +7,20 @@ from functools import lru_cache, partial
 from typing import cast
 
 from postroom._derived_ids import MOVED_FROM
+from postroom._gap_log import RECORDED, GapLog, open_gaps, write_gap
 from postroom._internal.clock import to_micros
-from postroom.abilities.gap_log import RECORDED, GapLog, open_gaps, write_gap
-from postroom.abilities.moving import MovesConsumers
-from postroom.abilities.optional import KeepsCancellations
-from postroom.abilities.reserved_rows import all_workers, lacks_handler
-from postroom.abilities.tasks import RunsTasks
-from postroom.abilities.type_history import INBOX_PRECISION
-from postroom.abilities.workers import fingerprint
+from postroom.consumer.type_history import INBOX_PRECISION
 from postroom.message import Entry, Message, State
 from postroom.operations.changes.consumer_change import Progress, stored_pages
 from postroom.operations.changes.move_plan import FOREVER, NEVER, MovePlan
 from postroom.operations.changes.retire import scheduled_tasks
 from postroom.route import local_type
 from postroom.store import IDENTIFIED_AGAIN, inbox_route, periodic_route
+from postroom.store.moving import MovesConsumers
+from postroom.store.optional import KeepsCancellations
+from postroom.store.reserved_rows import all_workers, lacks_handler
+from postroom.store.tasks import RunsTasks
+from postroom.store.workers import fingerprint
 
 _IDS_PER_TRANSACTION = 2000
 

@@ -3,12 +3,12 @@
 from contextlib import aclosing
 from functools import cache
 
-from postroom.abilities.optional import Abilities
-from postroom.abilities.reconciling import UNSENT
 from postroom.operations.groups import by_consumer, has_handler
 from postroom.operations.notices import Notice
 from postroom.operations.positions import OriginalOrder
 from postroom.operations.sources import Sources
+from postroom.store.optional import Abilities
+from postroom.store.reconciling import UNSENT
 
 
 async def overtaking_warnings(sources: Sources, order: OriginalOrder) -> list[Notice]:

@@ -16,12 +16,11 @@ from pathlib import Path
 
 from postroom._internal.arguments import check_arguments
 from postroom._internal.clock import LONGEST, span
-from postroom.abilities.external import Replicating
 from postroom.app import Postroom
 from postroom.checks.backlog import DrainCheck
 from postroom.checks.published import VerifyingDesk
 from postroom.consumer import Consumer
-from postroom.desk import longer_retentions
+from postroom.desk.desk import longer_retentions
 from postroom.errors import InvalidOperation
 from postroom.operations.archive.writing import archive_sent
 from postroom.operations.changes.execute import checked_actor
@@ -29,6 +28,7 @@ from postroom.operations.changes.guard import enforce, prune_risk
 from postroom.operations.notices import Notice
 from postroom.operations.sources import Database, Sources
 from postroom.store import Store
+from postroom.store.external import Replicating
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

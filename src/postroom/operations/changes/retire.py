@@ -8,12 +8,9 @@ from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, replace
 from typing import cast
 
+from postroom._gap_log import CLEARED, GapLog, open_gaps, write_gap
 from postroom._internal.clock import span
 from postroom._internal.settings_reader import suggestion
-from postroom.abilities.gap_log import CLEARED, GapLog, open_gaps, write_gap
-from postroom.abilities.moving import consumer_tables
-from postroom.abilities.tasks import ScheduleRecord
-from postroom.abilities.type_history import type_histories
 from postroom.broker import Broker, Builder, Keeper, QueueStatus
 from postroom.checks.takeovers import (
     GUIDE,
@@ -26,6 +23,7 @@ from postroom.checks.takeovers import (
     unfinished_takeovers,
 )
 from postroom.consumer import Consumer
+from postroom.consumer.type_history import type_histories
 from postroom.errors import (
     BrokerUnavailable,
     ConsumerNotFound,
@@ -47,6 +45,8 @@ from postroom.operations.selection import known_consumers
 from postroom.operations.sources import Database, Sources
 from postroom.route import task_name
 from postroom.store import consumer_of, inbox_route, periodic_task_of
+from postroom.store.moving import consumer_tables
+from postroom.store.tasks import ScheduleRecord
 
 _IDS_PER_TRANSACTION = 5000
 

@@ -7,7 +7,6 @@ from typing import cast
 
 from postroom._internal.arguments import check_arguments
 from postroom._internal.settings_reader import suggestion
-from postroom.abilities.tasks import TICK, RunsTasks, ScheduleRecord
 from postroom.consumer.scheduler import pause_of
 from postroom.errors import InvalidOperation, SettingsError, StoreError, StoreUnavailable
 from postroom.message import Message
@@ -17,6 +16,7 @@ from postroom.operations.sources import Database, Sources
 from postroom.route import local_type
 from postroom.schedule import Schedule
 from postroom.store import Kept, Pause, Query, inbox_route
+from postroom.store.tasks import TICK, RunsTasks, ScheduleRecord
 from postroom.stores.actions import audit_detail
 
 _GRANT = "grant update on postroom_schedule"

@@ -5,7 +5,6 @@ from dataclasses import replace
 from datetime import UTC, datetime
 from typing import NamedTuple
 
-from postroom.abilities.reserved_rows import CANCELLED_BY
 from postroom.app.wiring import resources_of
 from postroom.broker import Keeper
 from postroom.errors import InvalidOperation
@@ -25,6 +24,7 @@ from postroom.operations.selection import ALL
 from postroom.operations.sources import Sources
 from postroom.route import task_name
 from postroom.store import Query
+from postroom.store.reserved_rows import CANCELLED_BY
 
 STATES: Mapping[Action, Sequence[State]] = {
     "replay": (State.DEAD,),

@@ -4,7 +4,6 @@ from collections.abc import AsyncIterator, Collection, Sequence
 from dataclasses import dataclass, field, replace
 
 from postroom._internal.clock import to_micros
-from postroom.abilities.reconciling import SentRow
 from postroom.errors import InvalidOperation, MessageNotFound
 from postroom.message import State
 from postroom.operations.changes.change import Plan
@@ -26,6 +25,7 @@ from postroom.operations.selection import (
 from postroom.operations.sources import Sources, warn_of_sensitive
 from postroom.operations.task_types import with_task_type
 from postroom.store import Query, consumer_of
+from postroom.store.reconciling import SentRow
 
 KEEP_HANDLED = (
     "a consumer keeps the messages that it has stored and handled only with `keep_handled=True`, "

@@ -5,8 +5,6 @@ from collections.abc import Collection, Sequence
 from dataclasses import replace
 from typing import Literal
 
-from postroom.abilities.optional import Abilities
-from postroom.abilities.reserved_rows import waits_without_failure
 from postroom.broker import QueueStatus
 from postroom.message import Entry, State
 from postroom.operations.changes.model import Action, Outcome
@@ -18,6 +16,8 @@ from postroom.operations.passive import broker_not_read, can_browse
 from postroom.operations.selection import scan_rows
 from postroom.operations.sources import Sources
 from postroom.store import Query, Store, consumer_of, inbox_route
+from postroom.store.optional import Abilities
+from postroom.store.reserved_rows import waits_without_failure
 
 _UNSENT = tuple(state for state in State if state is not State.SENT)
 _MAX_LOOKUPS = 1000

@@ -5,7 +5,7 @@ from collections.abc import AsyncIterator
 from dataclasses import dataclass
 from itertools import takewhile
 
-from postroom.abilities.running_rows import is_handed_over
+from postroom.desk.running_rows import is_handed_over
 from postroom.message import Message, State
 from postroom.operations.changes.change import Plan
 from postroom.operations.changes.execute import Executor

@@ -5,14 +5,14 @@ from dataclasses import dataclass
 from typing import Literal
 
 from postroom._internal import shell
-from postroom.abilities.optional import Abilities
-from postroom.abilities.reserved_rows import waits_for_version, waits_without_failure
 from postroom.message import Entry, State
 from postroom.operations.changes.refs import MessageRef, make_ref
 from postroom.operations.changes.track import arrivals, unsent_rows
 from postroom.operations.dead.sources import BrokerSource, message_of_row
 from postroom.operations.selection import ALL, live_relays, scan_rows
 from postroom.store import Query, consumer_of, inbox_route, route_title
+from postroom.store.optional import Abilities
+from postroom.store.reserved_rows import waits_for_version, waits_without_failure
 
 
 @dataclass(frozen=True, slots=True)

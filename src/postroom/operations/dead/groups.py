@@ -11,8 +11,6 @@ from datetime import datetime
 from typing import NamedTuple
 
 from postroom._internal.clock import nearest_moment, to_micros
-from postroom.abilities.browsing import Browsable
-from postroom.abilities.type_spellings import matches_type
 from postroom.message import State
 from postroom.operations.dead.causes import cause_id
 from postroom.operations.dead.index import SEQ_MASK, SHIFT, DeadIndex, Kind, Marks
@@ -27,6 +25,8 @@ from postroom.operations.dead.sources import (
 from postroom.operations.notices import Notice, first_line
 from postroom.operations.selection import ALL
 from postroom.operations.sources import Database, Sources
+from postroom.store.browsing import Browsable
+from postroom.store.type_spellings import matches_type
 
 _MAX_TYPES = 5
 _MAX_TEXT = 500

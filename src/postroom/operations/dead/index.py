@@ -6,8 +6,8 @@ from collections import defaultdict
 from collections.abc import Iterator, Mapping, Sequence
 from typing import NamedTuple
 
-from postroom.abilities.browsing import BLOCK, TIME_MODULUS, Browsable, Checksum, DeadRows
 from postroom.operations.dead.causes import CauseCache
+from postroom.store.browsing import BLOCK, TIME_MODULUS, Browsable, Checksum, DeadRows
 
 _READ = 4000
 """About how many rows one query reads; a relay on SQLite waits for it."""

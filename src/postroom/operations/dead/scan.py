@@ -8,8 +8,8 @@ from typing import Self
 
 from postroom._internal.arguments import check_fields
 from postroom._internal.settings_reader import suggestion
-from postroom.abilities.running_rows import are_running, is_handed_over, refusal, running_rows
 from postroom.broker import Keeper
+from postroom.desk.running_rows import are_running, is_handed_over, refusal, running_rows
 from postroom.errors import (
     AmbiguousPosition,
     CauseNotFound,

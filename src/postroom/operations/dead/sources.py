@@ -5,7 +5,6 @@ from dataclasses import dataclass, field, replace
 from datetime import UTC, datetime
 from functools import partial
 
-from postroom.abilities.external import error_of
 from postroom.broker import DeadLetter, DeadLetterLookup, Keeper, QueueStatus
 from postroom.consumer import Consumer
 from postroom.consumer.receiving.identifier import Identifier
@@ -15,6 +14,7 @@ from postroom.message import Entry, Message
 from postroom.operations.selection import ALL, Selection, count_rows, scan_rows
 from postroom.operations.sources import Database
 from postroom.store import Query, consumer_of, inbox_route
+from postroom.store.external import error_of
 
 NEVER = datetime.min.replace(tzinfo=UTC)
 """Stands for a missing time, and sorts first."""

@@ -8,8 +8,6 @@ from typing import Literal, cast
 
 from postroom import ids
 from postroom._internal.clock import to_micros
-from postroom.abilities.moving import MovesConsumers
-from postroom.abilities.reconciling import Reconcilable, SentRow
 from postroom.app.wiring import resources_of
 from postroom.broker import Broker, Keeper
 from postroom.checks.takeovers import Takeover, covers, unfinished_takeovers
@@ -28,6 +26,8 @@ from postroom.operations.reconcile.model import ConsumerBalance
 from postroom.operations.selection import scan_rows
 from postroom.operations.sources import Sources
 from postroom.store import Query, inbox_route
+from postroom.store.moving import MovesConsumers
+from postroom.store.reconciling import Reconcilable, SentRow
 
 _CONNECTOR_LAG = timedelta(minutes=5)
 """A row of an external route is sent from its put, so it counts as in flight for this long."""

@@ -7,9 +7,9 @@ from dataclasses import dataclass
 from datetime import datetime
 
 from postroom._internal.clock import nearest_moment
-from postroom.abilities.reconciling import SentRow
 from postroom.operations.notices import Notice
 from postroom.operations.positions import Ranked
+from postroom.store.reconciling import SentRow
 
 _PAGE = 500
 _SCHEMA = """

@@ -6,7 +6,6 @@ from datetime import datetime
 
 from postroom._internal.settings_reader import suggestion
 from postroom._internal.tasks import task_group
-from postroom.abilities.reconciling import Reconcilable, SentRow
 from postroom.consumer import Consumer
 from postroom.consumer.derived import is_local
 from postroom.errors import ConsumerNotFound, InvalidOperation
@@ -17,6 +16,7 @@ from postroom.operations.reconcile.account import Account
 from postroom.operations.reconcile.model import ConsumerBalance, Reconciliation
 from postroom.operations.selection import Selection, matching_sent, with_spellings
 from postroom.operations.sources import Sources, require_consumers, warn_of_sensitive
+from postroom.store.reconciling import Reconcilable, SentRow
 
 _PAGE = 2000
 Progress = Callable[[int, float], object]

@@ -7,7 +7,6 @@ from dataclasses import dataclass
 from datetime import timedelta
 
 from postroom._internal.clock import to_micros
-from postroom.abilities.optional import Abilities
 from postroom.broker import ALL_TOPICS, BacklogReader, Broker, Keeper, QueueStatus
 from postroom.consumer import Consumer
 from postroom.errors import ListingUnavailable
@@ -15,6 +14,7 @@ from postroom.observe.stalls import WATCH, read_stalls
 from postroom.operations.groups import queue_size
 from postroom.operations.reconcile.candidates import Candidates
 from postroom.store import Store, inbox_route
+from postroom.store.optional import Abilities
 
 _POLL = 0.25
 _QUIET = 1.0

@@ -14,7 +14,6 @@ from typing import cast
 
 from postroom._cloudevents import event_of
 from postroom._internal.clock import to_micros
-from postroom.abilities.reconciling import Reconcilable
 from postroom.chain import OUTBOX
 from postroom.consumer import Consumer
 from postroom.consumer.derived import deliveries_pass_stored
@@ -30,6 +29,7 @@ from postroom.operations.reconcile.model import Reconciliation
 from postroom.operations.selection import known_consumers, scan_rows
 from postroom.operations.sources import Sources
 from postroom.store import Query, consumer_of
+from postroom.store.reconciling import Reconcilable
 
 _BATCH = 100
 """Messages per transaction; their payloads are in memory."""

@@ -4,13 +4,13 @@ from collections import Counter
 from collections.abc import Iterator, Mapping
 from datetime import datetime, timedelta
 
-from postroom.abilities.workers import Bottleneck, Worker
 from postroom.message import State
 from postroom.operations.groups import consumer_of_group
 from postroom.operations.notices import Notice
 from postroom.operations.sources import Sources
 from postroom.operations.status.attempts import SET_CONCURRENCY
 from postroom.operations.status.model import ConsumerStatus, Status
+from postroom.store.workers import Bottleneck, Worker
 
 CODE = "backlog_advice"
 _BEHIND_SECONDS = 5

@@ -5,8 +5,7 @@ from datetime import datetime, timedelta
 
 from postroom._internal import shell
 from postroom._internal.clock import span
-from postroom.abilities.long_attempts import is_overdue
-from postroom.abilities.workers import Worker
+from postroom._long_attempts import is_overdue
 from postroom.broker import QueueStatus
 from postroom.message import Entry, State
 from postroom.operations.groups import consumer_of_group
@@ -14,6 +13,7 @@ from postroom.operations.running import RunningMessage, running_messages
 from postroom.operations.status.model import UNSENT, ConsumerStatus, RouteStatus, Status
 from postroom.operations.status.problems import ProblemCode, StatusFinding
 from postroom.store import Query, Store
+from postroom.store.workers import Worker
 
 SET_CONCURRENCY = (
     "set `concurrency=8`, if its handlers lock the shared rows that they read and then change"

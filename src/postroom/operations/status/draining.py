@@ -6,19 +6,19 @@ from dataclasses import replace
 from datetime import timedelta
 from typing import cast
 
-from postroom.abilities.optional import Abilities
-from postroom.abilities.reserved_rows import AWAITS_HANDLER
-from postroom.abilities.running_rows import is_handed_over, running_rows
 from postroom.app import Postroom
 from postroom.app.wiring import resources_of
 from postroom.broker import ALL_TOPICS, Keeper
 from postroom.consumer import Consumer
+from postroom.desk.running_rows import is_handed_over, running_rows
 from postroom.errors import BrokerUnavailable, InvalidOperation, ListingUnavailable
 from postroom.message import State
 from postroom.operations.groups import queue_size
 from postroom.operations.selection import ALL
 from postroom.operations.status.model import PENDING
 from postroom.store import Pause, Query, Store, consumer_of, inbox_route
+from postroom.store.optional import Abilities
+from postroom.store.reserved_rows import AWAITS_HANDLER
 
 POLL_INTERVAL = 0.1
 """Seconds between two checks."""

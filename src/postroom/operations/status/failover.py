@@ -3,9 +3,9 @@
 import math
 from datetime import timedelta
 
-from postroom.abilities.failover import REPAIR, FollowsFailovers, describe_change
 from postroom.operations.status.problems import ProblemCode, StatusNotice
 from postroom.store import Store
+from postroom.store.failover import REPAIR, FollowsFailovers, describe_change
 
 _SHOWN_FOR = timedelta(days=1)
 

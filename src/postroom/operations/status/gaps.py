@@ -12,7 +12,7 @@ from collections import Counter
 from collections.abc import Collection, Iterable, Iterator
 from dataclasses import replace
 
-from postroom.abilities.gap_log import (
+from postroom._gap_log import (
     CLEARED,
     GapLog,
     is_accepted,

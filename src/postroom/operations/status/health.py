@@ -8,8 +8,6 @@ from datetime import timedelta
 from postroom._internal import shell
 from postroom._internal.clock import span
 from postroom._printable import printable
-from postroom.abilities.external import ReplicationStatus
-from postroom.abilities.reserved_rows import NO_HANDLER
 from postroom.app import Postroom
 from postroom.broker import (
     ALL_TOPICS,
@@ -52,6 +50,8 @@ from postroom.operations.status.schedules import (
 from postroom.outboxes.member import ABANDONED
 from postroom.settings import HealthOptions
 from postroom.store import Pause, inbox_route, route_title
+from postroom.store.external import ReplicationStatus
+from postroom.store.reserved_rows import NO_HANDLER
 
 _NO_HANDLER = re.compile(rf"{NO_HANDLER}([^\s;]+)(?:;|$)")
 _ON_DEMAND = "if a scheduler starts the workers, set health.on_demand"

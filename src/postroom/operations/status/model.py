@@ -5,17 +5,17 @@ from dataclasses import dataclass, field
 from datetime import datetime, timedelta
 from typing import Literal, NamedTuple
 
-from postroom.abilities.external import ReplicationStatus
-from postroom.abilities.skip_advice import total_skips
-from postroom.abilities.tasks import ScheduleRecord
-from postroom.abilities.workers import SkipCount, Worker
 from postroom.broker import Gap, QueueStatus
+from postroom.consumer.skip_advice import total_skips
 from postroom.message import State
 from postroom.operations.notices import Notice, with_outbox_option
 from postroom.operations.running import RunningMessage, running_messages
 from postroom.operations.status.problems import ProblemCode, StatusFinding
 from postroom.schedule import MISSED_AFTER
 from postroom.store import Pause, RelayStatus
+from postroom.store.external import ReplicationStatus
+from postroom.store.tasks import ScheduleRecord
+from postroom.store.workers import SkipCount, Worker
 
 UNSENT = (State.READY, State.WAITING, State.HELD)
 PENDING = (*UNSENT, State.SCHEDULED)

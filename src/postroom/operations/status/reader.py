@@ -10,13 +10,9 @@ from datetime import timedelta
 from functools import partial
 from typing import Any
 
+from postroom._gap_log import GapLog
 from postroom._internal.clock import LONGEST
 from postroom._internal.redact import redacted
-from postroom.abilities.browsing import Browsable
-from postroom.abilities.gap_log import GapLog
-from postroom.abilities.reserved_rows import lacks_handler, waits_without_failure
-from postroom.abilities.running_rows import is_handed_over
-from postroom.abilities.workers import Worker
 from postroom.app import Postroom
 from postroom.app.wiring import resources_of
 from postroom.broker import ALL_TOPICS, BacklogReader, Keeper, LagReader, QueueStatus
@@ -26,6 +22,7 @@ from postroom.checks.finding import Finding
 from postroom.checks.store import replication_status, server_findings
 from postroom.consumer import Consumer
 from postroom.consumer.derived import introduce_consumer
+from postroom.desk.running_rows import is_handed_over
 from postroom.errors import (
     BrokerError,
     ListingUnavailable,
@@ -92,6 +89,9 @@ from postroom.store import (
     inbox_route,
     periodic_task_of,
 )
+from postroom.store.browsing import Browsable
+from postroom.store.reserved_rows import lacks_handler, waits_without_failure
+from postroom.store.workers import Worker
 
 _BROKER_TIMEOUT = 3.0
 """Seconds for a broker to answer a monitor."""

@@ -12,10 +12,6 @@ from typing import Literal
 
 from postroom._internal import shell
 from postroom._internal.clock import span
-from postroom.abilities.debouncing import Debounces
-from postroom.abilities.optional import Abilities
-from postroom.abilities.tasks import ScheduleRecord, is_replayed, tick_time
-from postroom.abilities.workers import Worker, running_in
 from postroom.consumer import Consumer
 from postroom.consumer.scheduler import unfinished_tick
 from postroom.consumer.shared_schedules import FIX, describe, modules_of, other_service
@@ -29,6 +25,10 @@ from postroom.operations.status.problems import ProblemCode, StatusFinding, Stat
 from postroom.route import local_type
 from postroom.schedule import Schedule
 from postroom.store import Pause, Query, Store, inbox_route, periodic_route
+from postroom.store.debouncing import Debounces
+from postroom.store.optional import Abilities
+from postroom.store.tasks import ScheduleRecord, is_replayed, tick_time
+from postroom.store.workers import Worker, running_in
 
 _CAUSES = {
     "running": "because an earlier run has not ended",

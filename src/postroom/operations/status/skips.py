@@ -25,7 +25,7 @@ has ignored it and then handled another message.
 
 from collections.abc import Iterator
 
-from postroom.abilities.skip_advice import skip_advice
+from postroom.consumer.skip_advice import skip_advice
 from postroom.operations.notices import Notice
 from postroom.operations.status.model import Status
 

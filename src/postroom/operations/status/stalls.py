@@ -21,8 +21,6 @@ from datetime import datetime, timedelta
 from postroom._internal import shell
 from postroom._internal.clock import span
 from postroom._printable import printable
-from postroom.abilities.lock_holders import FindsLockHolders, LockHolder, LockHolders
-from postroom.abilities.workers import Worker
 from postroom.broker import QueueStatus
 from postroom.errors import StoreError
 from postroom.message import State
@@ -34,6 +32,8 @@ from postroom.operations.sources import Sources
 from postroom.operations.status.attempts import SET_CONCURRENCY, is_within_own_limit
 from postroom.operations.status.model import ConsumerStatus, Status
 from postroom.operations.status.problems import ProblemCode, StatusFinding
+from postroom.store.lock_holders import FindsLockHolders, LockHolder, LockHolders
+from postroom.store.workers import Worker
 
 STALLED_AFTER = timedelta(seconds=45)
 _TIMEOUT = 3.0

@@ -3,7 +3,6 @@
 from collections.abc import Sequence
 from dataclasses import dataclass
 
-from postroom.abilities.workers import fingerprint
 from postroom.chain import CORRELATION, header_of
 from postroom.errors import MessageNotFound
 from postroom.message import Entry, Message
@@ -17,6 +16,7 @@ from postroom.operations.timeline.outcomes import ConsumerOutcome, broker_waits,
 from postroom.operations.timeline.steps import TimelineStep, steps_of
 from postroom.operations.timeline.waits import Wait, pausing_waits, row_waits, running_waits
 from postroom.store import consumer_of, inbox_route
+from postroom.store.workers import fingerprint
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

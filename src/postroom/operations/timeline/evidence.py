@@ -10,16 +10,11 @@ from datetime import datetime
 from functools import partial
 
 from postroom._printable import printable
-from postroom.abilities.browsing import Participants
-from postroom.abilities.optional import Abilities
-from postroom.abilities.reserved_rows import notes_id
-from postroom.abilities.running_rows import is_handed_over
-from postroom.abilities.workers import FinishedAttempt, Worker, fingerprint
 from postroom.app import Postroom
 from postroom.broker import DeadLetter, DeadLetterLookup, Introduced, Keeper, QueueStatus
 from postroom.chain import CAUSATION, header_of
 from postroom.consumer import Consumer
-from postroom.lane import Pause
+from postroom.desk.running_rows import is_handed_over
 from postroom.message import Entry, Message, State, made_at
 from postroom.operations.dead.sources import BrokerSource
 from postroom.operations.groups import by_consumer, consumer_of_group, published_topic
@@ -41,6 +36,11 @@ from postroom.store import (
     consumer_of,
     inbox_route,
 )
+from postroom.store.browsing import Participants
+from postroom.store.lane import Pause
+from postroom.store.optional import Abilities
+from postroom.store.reserved_rows import notes_id
+from postroom.store.workers import FinishedAttempt, Worker, fingerprint
 
 _MAX_AUDITED = 1000
 _MAX_CAUSED = 100

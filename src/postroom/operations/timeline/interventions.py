@@ -6,7 +6,7 @@ from dataclasses import dataclass
 from datetime import datetime, timedelta
 from typing import Any
 
-from postroom.abilities.running_rows import is_handed_over
+from postroom.desk.running_rows import is_handed_over
 from postroom.message import State
 from postroom.operations.timeline.evidence import Evidence
 from postroom.store import AuditRecord, consumer_of, inbox_route

@@ -5,8 +5,6 @@ from dataclasses import dataclass, replace
 from datetime import datetime
 
 from postroom._internal.redact import redacted
-from postroom.abilities.external import is_external
-from postroom.abilities.reserved_rows import waits_without_failure
 from postroom.chain import CAUSATION, header_of
 from postroom.message import Entry, State
 from postroom.operations.dead.sources import NEVER
@@ -16,6 +14,8 @@ from postroom.operations.timeline.evidence import Evidence
 from postroom.operations.timeline.interventions import Intervention, discard_at_mark, interventions
 from postroom.route import type_title
 from postroom.store import Failure, consumer_of, inbox_route, route_title
+from postroom.store.external import is_external
+from postroom.store.reserved_rows import waits_without_failure
 
 _DONE: Mapping[str, str] = {
     "replay": "replayed",

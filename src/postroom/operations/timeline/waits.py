@@ -5,16 +5,9 @@ from dataclasses import dataclass, replace
 from datetime import UTC, datetime
 from typing import Literal
 
-from postroom.abilities.reserved_rows import (
-    CANCELLED_BY,
-    HAS_EXPIRED,
-    waits_for_version,
-    waits_without_failure,
-)
-from postroom.abilities.running_rows import is_handed_over
-from postroom.abilities.workers import Worker, fingerprint, running_in
 from postroom.app import Postroom
 from postroom.consumer.failure_hooks import queued_hook_id
+from postroom.desk.running_rows import is_handed_over
 from postroom.message import Entry, State
 from postroom.operations.notices import first_line, paused_by
 from postroom.operations.running import AWAITS_TURN, pausing_messages, running_for, running_messages
@@ -23,6 +16,13 @@ from postroom.operations.selection import ALL, live_relays
 from postroom.operations.sources import Database
 from postroom.operations.timeline.evidence import Evidence
 from postroom.store import Query, RelayStatus, consumer_of, inbox_route
+from postroom.store.reserved_rows import (
+    CANCELLED_BY,
+    HAS_EXPIRED,
+    waits_for_version,
+    waits_without_failure,
+)
+from postroom.store.workers import Worker, fingerprint, running_in
 
 Action = Literal[
     "replay_dead", "retry_waiting", "release", "cancel", "run_relay", "run_consumer", "status"

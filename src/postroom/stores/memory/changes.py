@@ -5,11 +5,11 @@ from dataclasses import dataclass, field, replace
 from datetime import datetime, timedelta
 
 from postroom._internal.clock import Clock, from_micros, to_micros
-from postroom.abilities.reserved_rows import retention_key
 from postroom.errors import InvalidMessage
-from postroom.lane import lane_of
 from postroom.message import Entry, Message, State
 from postroom.store import Addressed, Kept, inbox_route
+from postroom.store.lane import lane_of
+from postroom.store.reserved_rows import retention_key
 from postroom.stores.memory.tables import Mark, Starts, Tables, Version, applied
 
 

@@ -3,7 +3,7 @@
 from collections import Counter
 from dataclasses import replace
 
-from postroom.abilities.erasing import Subject, Trace
+from postroom.store.erasing import Subject, Trace
 from postroom.stores.memory.tables import Tables
 
 

@@ -3,8 +3,8 @@
 from collections.abc import Mapping, Sequence
 from datetime import datetime, timedelta
 
-from postroom.abilities.store_extensions import IDLE_INTERVALS
 from postroom.store import InboxStatus, RelayStatus, inbox_route
+from postroom.store.store_extensions import IDLE_INTERVALS
 from postroom.stores.actions import Cutoffs, idle_interval
 from postroom.stores.memory.tables import Mark
 from postroom.stores.rows import is_served

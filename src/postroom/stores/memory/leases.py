@@ -5,7 +5,7 @@ from dataclasses import replace
 from datetime import timedelta
 
 from postroom._internal.clock import span_micros
-from postroom.lane import LANES, Lane
+from postroom.store.lane import LANES, Lane
 from postroom.stores.balancing import LaneId, Shares, share
 from postroom.stores.heartbeats import Heartbeat, classify
 from postroom.stores.memory.tables import LaneRow, Tables

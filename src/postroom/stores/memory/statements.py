@@ -5,11 +5,11 @@ from dataclasses import dataclass, field
 from datetime import datetime, timedelta
 
 from postroom._internal.clock import span_micros
-from postroom.abilities.workers import HandOver
-from postroom.lane import Lane
 from postroom.message import Message
-from postroom.statement import Statement
 from postroom.store import NO_KEYS, Addressed, Kept
+from postroom.store.lane import Lane
+from postroom.store.statement import Statement
+from postroom.store.workers import HandOver
 from postroom.stores.memory.changes import Changes
 from postroom.stores.memory.tables import Mark
 

@@ -7,18 +7,7 @@ from dataclasses import replace
 from datetime import datetime, timedelta
 
 from postroom._internal.clock import Clock, SystemClock, span_micros, to_micros
-from postroom.abilities.debouncing import QueuedRow
-from postroom.abilities.erasing import KeyRow, Subject, Trace
-from postroom.abilities.failover import PAUSE_ACTOR, PAUSE_REASON, ServerRecord, unrecorded_change
-from postroom.abilities.optional import Abilities
-from postroom.abilities.reconciling import SentRow
-from postroom.abilities.reserved_rows import all_workers, bucket_key, retention_key
-from postroom.abilities.store_extensions import ResumedLanes
-from postroom.abilities.tasks import ScheduleRecord, hooks_of, skip_detail
-from postroom.abilities.workers import HandOver, Worker, fingerprint, running_in
-from postroom.lane import Lane, LeasedLanes, Pause
 from postroom.message import Entry, Message, State
-from postroom.outcome import Settled
 from postroom.store import (
     KEPT_FAILURES,
     Activity,
@@ -34,6 +23,17 @@ from postroom.store import (
     consumer_of,
     inbox_route,
 )
+from postroom.store.debouncing import QueuedRow
+from postroom.store.erasing import KeyRow, Subject, Trace
+from postroom.store.failover import PAUSE_ACTOR, PAUSE_REASON, ServerRecord, unrecorded_change
+from postroom.store.lane import Lane, LeasedLanes, Pause
+from postroom.store.optional import Abilities
+from postroom.store.outcome import Settled
+from postroom.store.reconciling import SentRow
+from postroom.store.reserved_rows import all_workers, bucket_key, retention_key
+from postroom.store.store_extensions import ResumedLanes
+from postroom.store.tasks import ScheduleRecord, hooks_of, skip_detail
+from postroom.store.workers import HandOver, Worker, fingerprint, running_in
 from postroom.stores import worker_records
 from postroom.stores.actions import (
     RELEASE,

@@ -8,15 +8,15 @@ from itertools import islice
 from typing import assert_never
 
 from postroom._internal.clock import to_micros
-from postroom.abilities.failover import CommitsLostError, HandledOn, OtherServerError, ServerRecord
-from postroom.abilities.tasks import ScheduleRecord
-from postroom.abilities.type_spellings import matches_type
-from postroom.abilities.workers import HandOver
 from postroom.errors import StoreUnavailable
-from postroom.lane import Lane, Pause, lane_of
 from postroom.message import Entry, Message, State
-from postroom.outcome import Dead, Outcome, Retry, Sent
 from postroom.store import IDENTIFIED_AGAIN, AuditRecord, Failure, Query, consumer_of
+from postroom.store.failover import CommitsLostError, HandledOn, OtherServerError, ServerRecord
+from postroom.store.lane import Lane, Pause, lane_of
+from postroom.store.outcome import Dead, Outcome, Retry, Sent
+from postroom.store.tasks import ScheduleRecord
+from postroom.store.type_spellings import matches_type
+from postroom.store.workers import HandOver
 from postroom.stores.actions import set_back
 from postroom.stores.balancing import LaneId
 from postroom.stores.heartbeats import Heartbeat

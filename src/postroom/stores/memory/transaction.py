@@ -8,7 +8,7 @@ from typing import Self
 
 from postroom._internal.clock import Clock
 from postroom.errors import NoTransaction
-from postroom.statement import Statement
+from postroom.store.statement import Statement
 from postroom.stores.memory.changes import Changes
 from postroom.stores.memory.locks import Ticket, WriteLock
 from postroom.stores.memory.statements import MemoryStatement

@@ -9,7 +9,7 @@ import re
 from collections.abc import Mapping
 from functools import lru_cache
 
-from postroom.statement import Scalar
+from postroom.store.statement import Scalar
 
 COUNTED = "; select @@rowcount"
 """Ends a statement, because a client gets no count if NOCOUNT is on."""

@@ -20,8 +20,8 @@ from functools import partial
 from postroom._internal.logs import get_logger
 from postroom.connections import mssql_errors
 from postroom.diagnostics import Problem
-from postroom.lane import Lane
 from postroom.message import Entry
+from postroom.store.lane import Lane
 from postroom.stores.mssql.caller import MssqlCaller
 from postroom.stores.mssql.drift import find_drift
 from postroom.stores.mssql.sequences import MssqlSequences

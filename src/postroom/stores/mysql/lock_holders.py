@@ -6,8 +6,8 @@ roles may read it. So the candidates are the sessions that were there before the
 
 from datetime import timedelta
 
-from postroom.abilities.lock_holders import LockHolder, LockHolders
 from postroom.connections.outages import mysql_number
+from postroom.store.lock_holders import LockHolder, LockHolders
 from postroom.stores.rows import text_of
 from postroom.stores.sql.dialect import Transaction
 

@@ -21,11 +21,11 @@ from datetime import timedelta
 from functools import partial
 from typing import Any, cast
 
-from postroom.abilities.lock_holders import LockHolders
 from postroom.connections.outages import mysql_number
 from postroom.diagnostics import Problem
 from postroom.errors import MessageTooLarge, SchemaMismatch
-from postroom.statement import Executor, Row, Scalar, Statement
+from postroom.store.lock_holders import LockHolders
+from postroom.store.statement import Executor, Row, Scalar, Statement
 from postroom.stores.mysql.drift import PRIVILEGE_HINT, cluster_problems, find_drift
 from postroom.stores.mysql.lock_holders import find_lock_holders
 from postroom.stores.mysql.server import MysqlServer

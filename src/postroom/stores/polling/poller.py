@@ -5,8 +5,8 @@ import time
 from collections.abc import Awaitable, Callable, Iterable
 
 from postroom._internal.tasks import wait_at_most
-from postroom.abilities.finding_work import WaitResult
 from postroom.errors import StoreError
+from postroom.store.finding_work import WaitResult
 from postroom.stores.wakeups import Wakeups
 
 _AFTER_ERROR = 1.0

@@ -11,8 +11,8 @@ from collections.abc import Collection, Sequence
 from dataclasses import dataclass, field
 from itertools import accumulate
 
-from postroom.lane import Lane
 from postroom.message import Entry
+from postroom.store.lane import Lane
 from postroom.stores.balancing import LaneId
 from postroom.stores.polling.transaction import Transaction
 from postroom.stores.rows import by_route, entry_of

@@ -9,9 +9,9 @@ from itertools import takewhile
 from typing import Any, NamedTuple, Protocol, assert_never
 
 from postroom._internal.clock import span_micros
-from postroom.lane import Lane
 from postroom.message import Entry, State
-from postroom.outcome import Dead, Retry, Sent, Settled
+from postroom.store.lane import Lane
+from postroom.store.outcome import Dead, Retry, Sent, Settled
 from postroom.stores.balancing import LaneId
 from postroom.stores.rows import by_route, marked_error, storable, text_of
 from postroom.stores.sql import dialect

@@ -13,8 +13,8 @@ from functools import partial
 from typing import Any, ClassVar, cast
 
 from postroom._derived_ids import is_derived
-from postroom.abilities.reserved_rows import worker_named_by
-from postroom.statement import Executor, Row
+from postroom.store.reserved_rows import worker_named_by
+from postroom.store.statement import Executor, Row
 from postroom.stores.polling.transaction import repeated
 from postroom.stores.rows import text_of
 from postroom.stores.sql.statements import Values

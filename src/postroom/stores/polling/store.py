@@ -15,13 +15,13 @@ from postroom._internal.clock import (
     from_micros,
     to_micros,
 )
-from postroom.abilities.finding_work import PendingWork
-from postroom.abilities.store_extensions import IDLE_INTERVALS
-from postroom.lane import Lane
 from postroom.message import Entry
-from postroom.outcome import Settled
-from postroom.statement import Executor, Statement
 from postroom.store import Addressed, Query, StoreFeatures, Swept, inbox_route
+from postroom.store.finding_work import PendingWork
+from postroom.store.lane import Lane
+from postroom.store.outcome import Settled
+from postroom.store.statement import Executor, Statement
+from postroom.store.store_extensions import IDLE_INTERVALS
 from postroom.stores.actions import Action
 from postroom.stores.passwords import Password
 from postroom.stores.polling import reading, settling, steps, sweeping

@@ -5,9 +5,9 @@ from dataclasses import dataclass, field
 from datetime import datetime
 
 from postroom._internal.clock import nearest_moment
-from postroom.lane import Lane
 from postroom.message import State
 from postroom.store import Swept, consumer_of
+from postroom.store.lane import Lane
 from postroom.stores.balancing import LaneId
 from postroom.stores.polling.settling import Blocked, Key, Transaction, fence, release
 from postroom.stores.rows import by_route, text_of

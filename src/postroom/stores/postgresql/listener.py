@@ -26,8 +26,8 @@ from asyncpg import PostgresError
 from postroom._internal.clock import aligned
 from postroom._internal.logs import get_logger
 from postroom._internal.tasks import wait_at_most
-from postroom.abilities.finding_work import WaitResult
 from postroom.errors import StoreUnavailable
+from postroom.store.finding_work import WaitResult
 from postroom.stores.postgresql.database import Database
 from postroom.stores.postgresql.errors import CLIENT_ERRORS, is_connection_lost
 from postroom.stores.postgresql.read_connection import ReadConnection

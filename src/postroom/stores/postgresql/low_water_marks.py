@@ -36,7 +36,7 @@ from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Any, NamedTuple
 
-from postroom.lane import Lane
+from postroom.store.lane import Lane
 
 LOOKBACK = 64
 """How many sequence values below its mark a read also covers."""

@@ -4,8 +4,8 @@ import time
 from collections.abc import Mapping, Sequence
 from contextlib import nullcontext
 
-from postroom.abilities.finding_work import PendingWork
-from postroom.lane import LANES, Lane
+from postroom.store.finding_work import PendingWork
+from postroom.store.lane import LANES, Lane
 from postroom.stores.postgresql.low_water_marks import Marks
 from postroom.stores.postgresql.search_budget import FIRST, SHARE, Budget, Progress
 from postroom.stores.postgresql.transaction import Transaction

@@ -4,8 +4,8 @@ from collections import defaultdict
 from collections.abc import Collection, Sequence
 from operator import attrgetter
 
-from postroom.lane import Lane
 from postroom.message import Entry
+from postroom.store.lane import Lane
 from postroom.stores.postgresql.low_water_marks import Candidate, Mark, Marks, Seen, Snapshot
 from postroom.stores.postgresql.transaction import Transaction
 from postroom.stores.rows import entry_of

@@ -34,7 +34,7 @@ from functools import partial
 from typing import Any
 
 from postroom._internal.clock import from_micros, span, span_micros
-from postroom.abilities.external import (
+from postroom.store.external import (
     LOG_RECORD_HEADER,
     RESTORED,
     STALL,

@@ -4,11 +4,11 @@ from collections.abc import Collection, Iterable, Mapping, Sequence
 from typing import Any
 
 from postroom._internal.clock import span_micros
-from postroom.abilities.failover import CommitsLostError, HandledOn, OtherServerError
-from postroom.lane import Lane
 from postroom.message import Entry
-from postroom.outcome import Dead, Retry, Sent, Settled
 from postroom.store import consumer_of
+from postroom.store.failover import CommitsLostError, HandledOn, OtherServerError
+from postroom.store.lane import Lane
+from postroom.store.outcome import Dead, Retry, Sent, Settled
 from postroom.stores.postgresql.low_water_marks import Marks, known
 from postroom.stores.postgresql.transaction import Transaction
 from postroom.stores.rows import by_route, digest, marked_error, storable

@@ -4,8 +4,8 @@ import os
 import random
 from collections.abc import Collection, Mapping, Sequence
 
-from postroom.statement import Statement
 from postroom.store import Addressed
+from postroom.store.statement import Statement
 from postroom.stores.rows import columns_of, new_row
 from postroom.stores.sql.statements import Values
 

@@ -14,7 +14,12 @@ from asyncpg import QueryCanceledError
 
 from postroom._internal.clock import Clock, SystemClock, from_micros, to_micros
 from postroom._internal.logs import get_logger
-from postroom.abilities.external import (
+from postroom.connections.sqlstates import sqlstate
+from postroom.diagnostics import Problem
+from postroom.errors import StoreError, StoreUnavailable
+from postroom.message import Entry, Message
+from postroom.store import Addressed, StoreFeatures, Swept
+from postroom.store.external import (
     RESTORED,
     VERIFIED_ONLY,
     Published,
@@ -22,17 +27,12 @@ from postroom.abilities.external import (
     ReplicationStatus,
     Unverified,
 )
-from postroom.abilities.finding_work import NewRow, PendingWork
-from postroom.abilities.lock_holders import LockHolder, LockHolders
-from postroom.abilities.reserved_rows import all_workers
-from postroom.connections.sqlstates import sqlstate
-from postroom.diagnostics import Problem
-from postroom.errors import StoreError, StoreUnavailable
-from postroom.lane import Lane, LeasedLanes
-from postroom.message import Entry, Message
-from postroom.outcome import Settled
-from postroom.statement import Statement
-from postroom.store import Addressed, StoreFeatures, Swept
+from postroom.store.finding_work import NewRow, PendingWork
+from postroom.store.lane import Lane, LeasedLanes
+from postroom.store.lock_holders import LockHolder, LockHolders
+from postroom.store.outcome import Settled
+from postroom.store.reserved_rows import all_workers
+from postroom.store.statement import Statement
 from postroom.stores.passwords import Password
 from postroom.stores.postgresql import reading, replication, settling, statements, sweeping
 from postroom.stores.postgresql.database import Database, Patience

@@ -7,9 +7,9 @@ from datetime import datetime
 from typing import Any
 
 from postroom._internal.clock import nearest_moment
-from postroom.lane import Lane
 from postroom.message import State
 from postroom.store import Swept
+from postroom.store.lane import Lane
 from postroom.stores.postgresql.low_water_marks import Marks, known
 from postroom.stores.postgresql.search_budget import FIRST, KeySearch, Progress, Searches
 from postroom.stores.postgresql.settling import Blocked, fence, release

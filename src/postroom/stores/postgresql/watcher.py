@@ -13,8 +13,8 @@ import time
 from collections.abc import Awaitable, Callable
 from datetime import timedelta
 
-from postroom.abilities.finding_work import WaitResult
 from postroom.errors import StoreError
+from postroom.store.finding_work import WaitResult
 from postroom.stores.passwords import Password
 from postroom.stores.postgresql.database import Database, Patience
 from postroom.stores.postgresql.names import Names, queries

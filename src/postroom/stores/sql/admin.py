@@ -6,12 +6,12 @@ from datetime import datetime, timedelta
 from typing import Any
 
 from postroom._internal.clock import nearest_moment
-from postroom.abilities.browsing import Participants
-from postroom.abilities.reserved_rows import worker_named_by
-from postroom.abilities.type_spellings import TypeSpellings
-from postroom.lane import LANES
 from postroom.message import Entry, State
 from postroom.store import InboxStatus, Query, RelayStatus, Stats, consumer_of
+from postroom.store.browsing import Participants
+from postroom.store.lane import LANES
+from postroom.store.reserved_rows import worker_named_by
+from postroom.store.type_spellings import TypeSpellings
 from postroom.stores.actions import Action, audit_detail, idle_interval
 from postroom.stores.rows import (
     entry_of,

@@ -5,9 +5,9 @@ import re
 from collections.abc import Sequence
 from typing import Any
 
-from postroom.abilities.browsing import DeadRows, Place
 from postroom.message import Entry, State
 from postroom.store import Query
+from postroom.store.browsing import DeadRows, Place
 from postroom.stores.rows import entry_of, text_of, unmarked_error
 from postroom.stores.sql.admin import filtered
 from postroom.stores.sql.dialect import Transaction

@@ -4,10 +4,10 @@ import re
 from collections.abc import AsyncIterator, Iterable, Mapping, Sequence
 from typing import Any, NamedTuple
 
-from postroom.abilities.erasing import ERASED, KeyRow, Subject, Trace
-from postroom.abilities.external import is_external
-from postroom.abilities.reserved_rows import is_consumer
 from postroom.store import Query, consumer_of
+from postroom.store.erasing import ERASED, KeyRow, Subject, Trace
+from postroom.store.external import is_external
+from postroom.store.reserved_rows import is_consumer
 from postroom.stores.actions import ERASE, audit_detail
 from postroom.stores.rows import digest, record_of, text_of
 from postroom.stores.sql import admin, search

@@ -22,7 +22,7 @@ from itertools import product
 from typing import Any, NamedTuple
 
 from postroom._internal.clock import span_micros
-from postroom.lane import LANES, Lane, LeasedLanes
+from postroom.store.lane import LANES, Lane, LeasedLanes
 from postroom.stores.balancing import LaneId, Shares, share
 from postroom.stores.heartbeats import Heartbeat, classify
 from postroom.stores.rows import columns_of

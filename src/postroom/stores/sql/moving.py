@@ -6,10 +6,10 @@ from datetime import datetime
 from typing import Any
 
 from postroom._internal.clock import nearest_moment, to_micros
-from postroom.abilities.moving import InboxRow, VersionRow
-from postroom.abilities.reserved_rows import all_workers, bucket_key, retention_key
 from postroom.message import Entry
 from postroom.store import Addressed, Kept, consumer_of, inbox_route
+from postroom.store.moving import InboxRow, VersionRow
+from postroom.store.reserved_rows import all_workers, bucket_key, retention_key
 from postroom.stores.rows import digest, marked_error, micros, new_row, seen_key, text_of
 from postroom.stores.sql.dialect import Dialect, Transaction
 from postroom.stores.sql.reconciling import unmarked

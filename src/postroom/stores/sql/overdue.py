@@ -11,10 +11,10 @@ from dataclasses import replace
 from functools import partial
 
 from postroom._internal.clock import from_micros
-from postroom.abilities.store_extensions import ResumedLanes
-from postroom.lane import Lane, lane_of
 from postroom.message import State
 from postroom.store import Query
+from postroom.store.lane import Lane, lane_of
+from postroom.store.store_extensions import ResumedLanes
 from postroom.stores.overdue import MAX_ROWS, KeyedRow, Moves, moves_by_key
 from postroom.stores.rows import by_route
 from postroom.stores.sql import positions

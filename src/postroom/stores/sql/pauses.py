@@ -2,8 +2,8 @@
 
 from collections.abc import Iterable
 
-from postroom.abilities.reserved_rows import pause_of, pause_owner, pause_route
-from postroom.lane import Pause
+from postroom.store.lane import Pause
+from postroom.store.reserved_rows import pause_of, pause_owner, pause_route
 from postroom.stores.sql.dialect import Transaction
 
 

@@ -6,7 +6,7 @@ from dataclasses import dataclass
 from functools import lru_cache
 from importlib.resources import files
 
-from postroom.abilities.reserved_rows import SQL_FRAGMENTS
+from postroom.store.reserved_rows import SQL_FRAGMENTS
 
 _DEFAULT = "postroom_"
 _PREFIX = re.compile(r"[a-z_][a-z0-9_]*")

@@ -3,8 +3,8 @@
 from collections.abc import Sequence
 from datetime import datetime
 
-from postroom.abilities.reconciling import UNSENT, SentRow
 from postroom.store import Query
+from postroom.store.reconciling import UNSENT, SentRow
 from postroom.stores.rows import digest, micros, text_of
 from postroom.stores.sql.admin import filtered
 from postroom.stores.sql.dialect import Transaction

@@ -3,8 +3,8 @@
 from datetime import datetime
 
 from postroom._internal.clock import nearest_moment
-from postroom.abilities.tasks import ScheduleRecord
 from postroom.errors import SchemaMismatch
+from postroom.store.tasks import ScheduleRecord
 from postroom.stores.rows import micros
 from postroom.stores.sql.dialect import Transaction
 

@@ -7,7 +7,8 @@ from collections import defaultdict
 from collections.abc import Sequence
 
 from postroom._internal.clock import nearest_moment
-from postroom.abilities.failover import (
+from postroom.store import consumer_of, inbox_route
+from postroom.store.failover import (
     PAUSE_ACTOR,
     PAUSE_REASON,
     CommitsLostError,
@@ -16,9 +17,8 @@ from postroom.abilities.failover import (
     ServerRecord,
     unrecorded_change,
 )
-from postroom.outcome import Settled
-from postroom.statement import Statement
-from postroom.store import consumer_of, inbox_route
+from postroom.store.outcome import Settled
+from postroom.store.statement import Statement
 from postroom.stores.sql import pauses, reconciling
 from postroom.stores.sql.dialect import Transaction
 from postroom.stores.sql.store import SqlStore

@@ -6,13 +6,13 @@ from datetime import datetime, timedelta
 from typing import cast
 
 from postroom._internal.clock import span_micros, to_micros
-from postroom.abilities.reserved_rows import retention_key
-from postroom.abilities.workers import HandOver
-from postroom.lane import Lane
 from postroom.message import SENSITIVE, Message
-from postroom.outcome import Dead, Retry
-from postroom.statement import Scalar, Statement
 from postroom.store import NO_KEYS, Addressed, Kept, inbox_route
+from postroom.store.lane import Lane
+from postroom.store.outcome import Dead, Retry
+from postroom.store.reserved_rows import retention_key
+from postroom.store.statement import Scalar, Statement
+from postroom.store.workers import HandOver
 from postroom.stores.rows import marked_error, message_mark, micros, new_row, seen_key, storable
 
 Values = Mapping[str, Scalar]

@@ -9,23 +9,10 @@ from typing import TYPE_CHECKING, Any, cast
 
 from postroom._internal.clock import nearest_moment, span_micros, to_micros
 from postroom._internal.logs import get_logger
-from postroom.abilities.browsing import Checksum, DeadRows, Participants, Place
-from postroom.abilities.debouncing import QueuedRow
-from postroom.abilities.erasing import KeyRow, Subject, Trace
-from postroom.abilities.finding_work import NewRow, WaitResult
-from postroom.abilities.optional import Abilities
-from postroom.abilities.reconciling import SentRow
-from postroom.abilities.reserved_rows import all_workers, bucket_key, is_consumer, retention_key
-from postroom.abilities.store_extensions import IDLE_INTERVALS
-from postroom.abilities.tasks import ScheduleRecord, hooks_of, skip_detail
-from postroom.abilities.workers import HandOver, Worker
 from postroom.connections.outages import disk_full
 from postroom.diagnostics import Problem
 from postroom.errors import SchemaMismatch, StoreError, StoreUnavailable
-from postroom.lane import Lane, Pause, lane_of
 from postroom.message import Entry, Message, State
-from postroom.outcome import Settled
-from postroom.statement import Row
 from postroom.store import (
     IDENTIFIED_AGAIN,
     Activity,
@@ -39,6 +26,19 @@ from postroom.store import (
     Store,
     inbox_route,
 )
+from postroom.store.browsing import Checksum, DeadRows, Participants, Place
+from postroom.store.debouncing import QueuedRow
+from postroom.store.erasing import KeyRow, Subject, Trace
+from postroom.store.finding_work import NewRow, WaitResult
+from postroom.store.lane import Lane, Pause, lane_of
+from postroom.store.optional import Abilities
+from postroom.store.outcome import Settled
+from postroom.store.reconciling import SentRow
+from postroom.store.reserved_rows import all_workers, bucket_key, is_consumer, retention_key
+from postroom.store.statement import Row
+from postroom.store.store_extensions import IDLE_INTERVALS
+from postroom.store.tasks import ScheduleRecord, hooks_of, skip_detail
+from postroom.store.workers import HandOver, Worker
 from postroom.stores import worker_records
 from postroom.stores.actions import (
     RELEASE,
@@ -74,7 +74,7 @@ from postroom.stores.sql.statements import SqlWriter
 from postroom.stores.token_bucket import reserve
 
 if TYPE_CHECKING:
-    from postroom.abilities.moving import ConsumerTables
+    from postroom.store.moving import ConsumerTables
 
 
 _log = get_logger(__name__)

@@ -4,8 +4,8 @@ import math
 from collections.abc import Sequence
 from dataclasses import dataclass
 
-from postroom.lane import Lane
 from postroom.store import consumer_of
+from postroom.store.lane import Lane
 from postroom.stores.sql.dialect import Transaction
 
 DEAD_ROWS = 500

@@ -10,10 +10,10 @@ from datetime import datetime, timedelta
 from typing import assert_never
 
 from postroom._internal.clock import nearest_moment, span_micros
-from postroom.abilities.workers import HandOver, Worker, fingerprint
 from postroom.errors import SchemaMismatch
 from postroom.message import State
-from postroom.outcome import Dead, Retry, Sent, Settled
+from postroom.store.outcome import Dead, Retry, Sent, Settled
+from postroom.store.workers import HandOver, Worker, fingerprint
 from postroom.stores import worker_records
 from postroom.stores.rows import marked_error, micros, storable
 from postroom.stores.sql.dialect import Transaction

@@ -5,8 +5,8 @@ from collections.abc import Collection, Iterator, Sequence
 from itertools import islice
 from typing import Any
 
-from postroom.lane import Lane
 from postroom.message import Entry
+from postroom.store.lane import Lane
 from postroom.stores.rows import entry_of
 from postroom.stores.sqlite.session import Session
 

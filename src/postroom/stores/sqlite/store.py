@@ -24,15 +24,15 @@ from pathlib import Path
 from urllib.parse import quote
 
 from postroom._internal.clock import LONGEST_TIMEOUT, Clock, SystemClock, check_span, to_micros
-from postroom.abilities.reserved_rows import all_workers
-from postroom.abilities.workers import Worker
 from postroom.diagnostics import Problem
 from postroom.errors import SettingsError
-from postroom.lane import Lane
 from postroom.message import Entry
-from postroom.outcome import Settled
-from postroom.statement import Statement
 from postroom.store import Addressed, StoreFeatures, Swept
+from postroom.store.lane import Lane
+from postroom.store.outcome import Settled
+from postroom.store.reserved_rows import all_workers
+from postroom.store.statement import Statement
+from postroom.store.workers import Worker
 from postroom.stores.polling import settling, sweeping
 from postroom.stores.rows import new_row, used_lanes
 from postroom.stores.sql import leases, migrations

@@ -15,8 +15,8 @@ from pathlib import Path
 from secrets import token_hex
 
 from postroom._internal.clock import nearest_moment, to_micros
-from postroom.abilities.workers import Worker, fingerprint
 from postroom.errors import StoreError
+from postroom.store.workers import Worker, fingerprint
 from postroom.stores import worker_records
 
 _REPLACE_DELAYS = (0.01, 0.05, 0.2)

@@ -22,8 +22,8 @@ from postroom import connections
 from postroom._internal.clock import Clock
 from postroom.drivers import open_store
 from postroom.errors import SettingsError, StoreError
-from postroom.statement import Statement
 from postroom.store import Store
+from postroom.store.statement import Statement
 from postroom.stores.mssql import url as mssql_url
 from postroom.stores.mssql.certificates import verified_login
 from postroom.stores.mysql import url as mysql_url

@@ -20,8 +20,8 @@ import pytest
 
 from postroom.broker import Broker, Builder, Delivery, Keeper
 from postroom.errors import BrokerUnavailable, DeliveryLost, SettingsError
-from postroom.lane import lane_of
 from postroom.message import Message
+from postroom.store.lane import lane_of
 from postroom.testing.conformance.broker_stage import (
     RECEIVE_TIMEOUT,
     SOON,

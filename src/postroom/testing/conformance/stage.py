@@ -10,11 +10,11 @@ import pytest
 import pytest_asyncio
 
 from postroom._internal.clock import Clock
-from postroom.lane import Lane
 from postroom.message import Entry, Message, State
-from postroom.outcome import Dead, Retry, Sent, Settled
-from postroom.statement import Statement
 from postroom.store import Addressed, Query, Store
+from postroom.store.lane import Lane
+from postroom.store.outcome import Dead, Retry, Sent, Settled
+from postroom.store.statement import Statement
 from postroom.testing.clock import ManualClock
 
 LEASE = timedelta(seconds=15)

@@ -4,8 +4,8 @@ import asyncio
 
 import pytest
 
-from postroom.outcome import Retry
 from postroom.store import Kept
+from postroom.store.outcome import Retry
 from postroom.testing.conformance._unchecked import ReportsUnchecked, skip_unchecked
 from postroom.testing.conformance.stage import SECOND, Stage, StoreHooks, message
 

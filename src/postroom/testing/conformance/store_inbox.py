@@ -5,10 +5,10 @@ from functools import partial
 
 import pytest
 
-from postroom.abilities.reconciling import Reconcilable, SentRow
 from postroom.message import State
-from postroom.outcome import Dead, Retry
 from postroom.store import HandlerChecks, Kept, Query, TokenBuckets, inbox_route
+from postroom.store.outcome import Dead, Retry
+from postroom.store.reconciling import Reconcilable, SentRow
 from postroom.testing.conformance.stage import ALL, SECOND, Stage, StoreHooks, message, sent
 
 STORED = {

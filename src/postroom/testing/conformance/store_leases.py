@@ -6,7 +6,7 @@ from datetime import timedelta
 
 import pytest
 
-from postroom.lane import LANES, Lane, LeasedLanes
+from postroom.store.lane import LANES, Lane, LeasedLanes
 from postroom.testing.conformance.stage import LEASE, RENEWAL, SECOND, Stage, StoreHooks
 
 ROUTES = {"default": True}

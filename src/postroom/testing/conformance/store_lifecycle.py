@@ -8,8 +8,8 @@ from pathlib import Path
 import pytest
 
 from postroom.errors import SchemaMismatch
-from postroom.lane import LANES
 from postroom.store import Query, Store
+from postroom.store.lane import LANES
 from postroom.testing.clock import ManualClock
 from postroom.testing.conformance.stage import ALL, Stage, StoreHooks, message, sent
 

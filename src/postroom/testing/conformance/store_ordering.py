@@ -2,8 +2,8 @@
 
 from datetime import timedelta
 
-from postroom.lane import Lane
 from postroom.message import Entry, State
+from postroom.store.lane import Lane
 from postroom.testing.conformance.stage import (
     SECOND,
     Stage,

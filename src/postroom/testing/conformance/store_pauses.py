@@ -4,8 +4,8 @@ import asyncio
 
 import pytest
 
-from postroom.lane import LeasedLanes
 from postroom.store import MAX_PAUSE_REASON, Pausable, Pause
+from postroom.store.lane import LeasedLanes
 from postroom.testing.conformance.stage import SECOND, Stage, StoreHooks
 
 

@@ -1,7 +1,7 @@
 """Test `read`: ordering, limits, and which rows must wait."""
 
-from postroom.lane import LANES, Lane, lane_of
 from postroom.store import Query
+from postroom.store.lane import LANES, Lane, lane_of
 from postroom.testing.conformance.stage import (
     ALL,
     Stage,

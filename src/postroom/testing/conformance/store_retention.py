@@ -6,13 +6,13 @@ from datetime import datetime
 
 import pytest
 
-from postroom.abilities.archiving import Archivable
-from postroom.abilities.reserved_rows import prune_sentence
-from postroom.abilities.store_extensions import Positioned, VersionAges
-from postroom.desk import Desk
+from postroom.desk.desk import Desk
 from postroom.message import State
-from postroom.outcome import Dead, Retry
 from postroom.store import Kept, Query, Retaining, inbox_route
+from postroom.store.archiving import Archivable
+from postroom.store.outcome import Dead, Retry
+from postroom.store.reserved_rows import prune_sentence
+from postroom.store.store_extensions import Positioned, VersionAges
 from postroom.testing.conformance.stage import SECOND, Stage, StoreHooks, message
 from postroom.testing.conformance.store_admin import one_of_each
 

@@ -5,7 +5,7 @@ from dataclasses import replace
 import pytest
 
 from postroom.message import State
-from postroom.outcome import Dead, Settled
+from postroom.store.outcome import Dead, Settled
 from postroom.testing.conformance.stage import (
     SECOND,
     Stage,

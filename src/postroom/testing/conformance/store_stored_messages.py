@@ -7,10 +7,10 @@ from functools import partial
 
 import pytest
 
-from postroom.lane import Lane, lane_of
 from postroom.message import Message, State
-from postroom.outcome import Dead, Retry, Settled
 from postroom.store import Kept, Query, Reidentifies, inbox_route
+from postroom.store.lane import Lane, lane_of
+from postroom.store.outcome import Dead, Retry, Settled
 from postroom.testing.conformance.stage import (
     ALL,
     SECOND,

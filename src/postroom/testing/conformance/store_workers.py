@@ -6,9 +6,13 @@ from functools import partial
 
 import pytest
 
-from postroom.abilities.erasing import Erasable, Subject
-from postroom.abilities.tasks import DeadWithHook
-from postroom.abilities.workers import (
+from postroom.message import State
+from postroom.store import Kept, Query, inbox_route
+from postroom.store.erasing import Erasable, Subject
+from postroom.store.lane import Lane
+from postroom.store.outcome import Settled
+from postroom.store.tasks import DeadWithHook
+from postroom.store.workers import (
     FinishedAttempt,
     HandlerStats,
     HandOver,
@@ -18,10 +22,6 @@ from postroom.abilities.workers import (
     fingerprint,
     running_in,
 )
-from postroom.lane import Lane
-from postroom.message import State
-from postroom.outcome import Settled
-from postroom.store import Kept, Query, inbox_route
 from postroom.testing.conformance.stage import (
     LEASE,
     SECOND,

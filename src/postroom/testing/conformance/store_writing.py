@@ -6,10 +6,10 @@ from datetime import timedelta
 
 import pytest
 
-from postroom.lane import lane_of
 from postroom.message import Message, State
-from postroom.statement import Statement
 from postroom.store import Kept, Store, inbox_route
+from postroom.store.lane import lane_of
+from postroom.store.statement import Statement
 from postroom.testing.conformance.stage import (
     SECOND,
     Stage,

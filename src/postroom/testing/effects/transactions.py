@@ -11,7 +11,7 @@ from typing import Any
 from unittest.mock import patch
 from weakref import WeakKeyDictionary, finalize
 
-from postroom.statement import Statement
+from postroom.store.statement import Statement
 from postroom.testing.effects.recorder import (
     Scope,
     Transaction,

@@ -13,7 +13,7 @@ from postroom.app.wiring import resources_of
 from postroom.brokers.sqlite import EmbeddedBroker
 from postroom.connections import sqlite3_transactions
 from postroom.consumer import Consumer
-from postroom.desk import Desk
+from postroom.desk.desk import Desk
 from postroom.errors import BrokerError, SettingsError
 from postroom.message import Message
 from postroom.settings import Retention, Settings

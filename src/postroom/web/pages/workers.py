@@ -2,7 +2,7 @@
 
 from starlette.responses import Response
 
-from postroom.abilities.skip_advice import total_skips
+from postroom.consumer.skip_advice import total_skips
 from postroom.errors import InvalidOperation
 from postroom.operations.changes.cancel import find_attempts
 from postroom.operations.handlers import handler_summaries

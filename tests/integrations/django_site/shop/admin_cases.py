@@ -19,13 +19,13 @@ from django.db import connection, connections, transaction
 from django.test import Client, TransactionTestCase, tag
 
 from postroom import Message, Postroom
-from postroom.abilities.workers import RunningAttempt, Worker
 from postroom.integrations.django import get_postroom, put
 from postroom.integrations.django.conf import settings_of
 from postroom.integrations.django.store_url import IN_MEMORY, store_url
 from postroom.integrations.django.tables import outbox_entries
 from postroom.message import SENSITIVE
 from postroom.operations import Operations
+from postroom.store.workers import RunningAttempt, Worker
 from shop.failing import errors
 from shop.models import Invoice
 

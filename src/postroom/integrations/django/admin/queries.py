@@ -9,7 +9,6 @@ from django.contrib.admin.views.main import SEARCH_VAR
 from django.http import HttpRequest
 
 from postroom._printable import encodable
-from postroom.abilities.workers import Worker
 from postroom.app import Postroom
 from postroom.errors import AmbiguousPosition, ConsumerNotFound, MessageNotFound
 from postroom.integrations.django.admin.references import Reference
@@ -21,6 +20,7 @@ from postroom.operations.lists import DeadListing, Lists
 from postroom.operations.running import read_workers
 from postroom.operations.selection import in_route, spellings
 from postroom.operations.sources import Sources
+from postroom.store.workers import Worker
 
 OUTBOX, ROUTE, CAUSE = "outbox", "route", "cause"
 """The query parameters of the filters."""

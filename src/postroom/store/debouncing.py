@@ -24,7 +24,7 @@ from datetime import timedelta
 from typing import NamedTuple, Protocol, runtime_checkable
 
 from postroom.message import Entry, Message, State
-from postroom.statement import Statement
+from postroom.store.statement import Statement
 
 
 class QueuedRow(NamedTuple):

@@ -11,7 +11,7 @@ from datetime import timedelta
 from typing import NamedTuple
 
 from postroom._internal.skips import type_label
-from postroom.abilities.workers import RuleStats, SkipCount, Worker
+from postroom.store.workers import RuleStats, SkipCount, Worker
 
 ENOUGH = 20
 """How many skips in a row are unlikely to be chance."""

@@ -5,12 +5,12 @@ from datetime import datetime
 from enum import IntEnum
 from typing import TYPE_CHECKING, Protocol, runtime_checkable
 
-from postroom.lane import Lane
-from postroom.statement import Statement
 from postroom.store import Query
+from postroom.store.lane import Lane
+from postroom.store.statement import Statement
 
 if TYPE_CHECKING:
-    from postroom.abilities.reconciling import SentRow
+    from postroom.store.reconciling import SentRow
 
 IDLE_INTERVALS = 100
 """The number of intervals in a retention window; those with an idle consumer do not count."""

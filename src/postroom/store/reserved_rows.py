@@ -14,9 +14,9 @@ from secrets import token_hex
 from typing import Any, NamedTuple, Self
 
 from postroom._internal.clock import nearest_moment
-from postroom.lane import Pause
 from postroom.message import Entry
 from postroom.store import IDENTIFIED_AGAIN, Failure, inbox_route
+from postroom.store.lane import Pause
 
 RELAYS = ""
 """Takes the place of a consumer's name in the server record that all relays share."""

@@ -15,8 +15,8 @@ from datetime import datetime
 from typing import NamedTuple, Protocol, runtime_checkable
 
 from postroom.errors import StoreUnavailable
-from postroom.outcome import Sent
-from postroom.statement import Statement
+from postroom.store.outcome import Sent
+from postroom.store.statement import Statement
 
 REPAIR = (
     "run `postroom --app PRODUCER reconcile MODULE:CONSUMER --repair --include-in-flight` for each "

@@ -4,7 +4,7 @@ from collections.abc import Iterable
 from dataclasses import replace
 from datetime import timedelta
 
-from postroom.abilities.workers import TypeHistory, Worker
+from postroom.store.workers import TypeHistory, Worker
 
 INBOX_PRECISION = timedelta(seconds=1)
 """How far the time of an inbox row may be from that of its transaction."""

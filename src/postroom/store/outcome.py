@@ -2,10 +2,13 @@
 
 from dataclasses import dataclass
 from datetime import timedelta
-from typing import cast
+from typing import Literal, cast
 
 from postroom._internal.fast_init import draft_of
 from postroom.message import Entry
+
+SkipReason = Literal["duplicate", "stale", "ignored", "expired"]
+"""Why a delivery ended without an effect."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -4,8 +4,8 @@ from collections.abc import Sequence
 from datetime import datetime
 from typing import Protocol, runtime_checkable
 
-from postroom.abilities.reconciling import Reconcilable
 from postroom.message import Entry
+from postroom.store.reconciling import Reconcilable
 
 
 @runtime_checkable

@@ -6,12 +6,11 @@ from dataclasses import dataclass, replace
 from datetime import datetime, timedelta
 from typing import Literal, NamedTuple, Protocol, runtime_checkable
 
-from postroom.abilities.reserved_rows import RUNNING_IN, WAS_INTERRUPTED, worker_named_by
-from postroom.events import SkipReason
-from postroom.lane import Lane
 from postroom.message import Entry
-from postroom.outcome import Retry, Settled
-from postroom.statement import Statement
+from postroom.store.lane import Lane
+from postroom.store.outcome import Retry, Settled, SkipReason
+from postroom.store.reserved_rows import RUNNING_IN, WAS_INTERRUPTED, worker_named_by
+from postroom.store.statement import Statement
 
 INTERRUPTED = Retry(delay=timedelta(0), error=WAS_INTERRUPTED, attempted=False)
 """The outcome that ends a handover without a result."""

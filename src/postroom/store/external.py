@@ -12,8 +12,8 @@ from typing import NamedTuple, Protocol, runtime_checkable
 
 from postroom.errors import InvalidMessage
 from postroom.message import Entry, Message, State, is_sensitive
-from postroom.statement import Statement
 from postroom.store import Addressed, Store, driver_of
+from postroom.store.statement import Statement
 
 MARK = "[postroom-external]"
 """The `error` column of such a row; equals the query `external-mark`.

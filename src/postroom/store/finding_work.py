@@ -8,7 +8,7 @@ from dataclasses import dataclass, field
 from enum import Enum, auto
 from typing import NamedTuple, Protocol
 
-from postroom.lane import Lane
+from postroom.store.lane import Lane
 
 
 class WaitResult(Enum):

@@ -5,15 +5,7 @@ from dataclasses import replace
 from datetime import datetime, timedelta
 from typing import Protocol, runtime_checkable
 
-from postroom.abilities.archiving import Archivable
-from postroom.abilities.browsing import Browsable, RangeSearchable
-from postroom.abilities.erasing import Erasable
-from postroom.abilities.reconciling import Reconcilable
-from postroom.abilities.store_extensions import Positioned, VersionAges
-from postroom.abilities.tasks import RunsTasks, ScheduleRecord
-from postroom.abilities.workers import RecordsWorkers, Worker, fingerprint
 from postroom.errors import InvalidOperation, SchemaMismatch, StoreError, StoreUnavailable
-from postroom.lane import Pause
 from postroom.message import State
 from postroom.store import (
     AuditWriter,
@@ -30,6 +22,14 @@ from postroom.store import (
     Upgradable,
     consumer_of,
 )
+from postroom.store.archiving import Archivable
+from postroom.store.browsing import Browsable, RangeSearchable
+from postroom.store.erasing import Erasable
+from postroom.store.lane import Pause
+from postroom.store.reconciling import Reconcilable
+from postroom.store.store_extensions import Positioned, VersionAges
+from postroom.store.tasks import RunsTasks, ScheduleRecord
+from postroom.store.workers import RecordsWorkers, Worker, fingerprint
 
 
 @runtime_checkable

@@ -7,10 +7,10 @@ from types import MappingProxyType
 from typing import Any, Literal, NamedTuple, Protocol, runtime_checkable
 
 from postroom._internal.arguments import check_fields
-from postroom.lane import Lane, Pause
 from postroom.message import Entry, Message, State
-from postroom.outcome import Dead, Retry, Settled
-from postroom.statement import Statement
+from postroom.store.lane import Lane, Pause
+from postroom.store.outcome import Dead, Retry, Settled
+from postroom.store.statement import Statement
 
 __all__ = [
     "KEPT_FAILURES",

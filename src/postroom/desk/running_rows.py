@@ -4,12 +4,12 @@ from collections.abc import Iterable
 from dataclasses import replace
 
 from postroom._printable import printable
-from postroom.abilities.optional import Abilities
-from postroom.abilities.reserved_rows import AWAITS_PEER
-from postroom.abilities.workers import running_in
 from postroom.errors import InvalidOperation
 from postroom.message import Entry, State
 from postroom.store import Query, Store, inbox_route
+from postroom.store.optional import Abilities
+from postroom.store.reserved_rows import AWAITS_PEER
+from postroom.store.workers import running_in
 
 DISCARD_NOTICED_WITHIN = 1.0
 """Seconds after which no worker starts a discarded row that it had already read."""

@@ -6,8 +6,8 @@ from datetime import UTC, datetime
 from typing import Protocol, runtime_checkable
 
 from postroom.message import REPLAY, Message, made_at
-from postroom.outcome import Dead, Settled
 from postroom.store import Kept
+from postroom.store.outcome import Dead, Settled
 
 TICK = "task-tick"
 """The header with the time of a periodic task's tick."""

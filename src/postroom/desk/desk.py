@@ -8,12 +8,12 @@ from dataclasses import replace
 from datetime import datetime, timedelta
 
 from postroom._observers import Observers
-from postroom.abilities.optional import Abilities
-from postroom.abilities.running_rows import refusal, running_rows
-from postroom.abilities.store_extensions import IDLE_INTERVALS
+from postroom.desk.running_rows import refusal, running_rows
 from postroom.events import DeskActed, Observer
 from postroom.message import State
 from postroom.store import Query, Store, consumer_of
+from postroom.store.optional import Abilities
+from postroom.store.store_extensions import IDLE_INTERVALS
 
 
 class Desk:

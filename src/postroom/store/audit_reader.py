@@ -2,8 +2,8 @@
 
 from collections.abc import AsyncIterator
 
-from postroom.abilities.reconciling import Reconcilable
 from postroom.store import AuditRecord, Store
+from postroom.store.reconciling import Reconcilable
 
 _PAGE = 200
 _OVERLAP = 10

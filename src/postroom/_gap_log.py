@@ -12,9 +12,9 @@ from contextvars import ContextVar
 from dataclasses import asdict, replace
 
 from postroom._internal.patterns import matches_glob
-from postroom.abilities.audit_reader import AuditReader
 from postroom.broker import Gap
 from postroom.store import AuditWriter, Store
+from postroom.store.audit_reader import AuditReader
 
 RECORDED, CLEARED = "gap", "clear-gap"
 """The actions of the audit records."""

@@ -1,0 +1,1 @@
+"""Replay, discard, release and prune the rows of one store."""
