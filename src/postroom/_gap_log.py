@@ -29,11 +29,6 @@ UncheckedGaps = dict[tuple[str, str], str]
 """By group and topic, why a broker could not look for gaps."""
 
 
-def unchecked_gaps(broker: object) -> UncheckedGaps:
-    """Return the checks that were refused or skipped when the broker last listed its queues."""
-    return dict(getattr(broker, "_unchecked_gaps", {}))
-
-
 def is_accepted(topic: str, accept_losses: Collection[str]) -> bool:
     """Return whether the losses of a gap's topic are accepted; on NATS, it may list several."""
     return all(matches_glob(accept_losses, name) for name in topic.split(", "))

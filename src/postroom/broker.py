@@ -1,5 +1,12 @@
-"""The broker contract: what a driver implements to publish and receive messages."""
+# ruff: noqa: ARG002 - a default ignores its arguments
+"""The broker contract: what a driver implements to publish and receive messages.
 
+`Broker` is required. A driver that offers more derives from `BaseBroker`, or from any of its four
+parts: `HasTopology`, `HasBacklog`, `HasDeadLetters` and `UsesExisting`.
+"""
+
+import inspect
+from abc import ABC, abstractmethod
 from collections.abc import (
     AsyncIterator,
     Awaitable,
@@ -12,9 +19,19 @@ from collections.abc import (
 from contextlib import AbstractAsyncContextManager
 from dataclasses import dataclass, field, fields
 from datetime import datetime, timedelta
-from typing import Literal, Protocol, runtime_checkable
+from typing import (
+    TYPE_CHECKING,
+    Any,
+    Literal,
+    NamedTuple,
+    Protocol,
+    cast,
+    get_protocol_members,
+    runtime_checkable,
+)
 
 from postroom._internal.arguments import check_fields
+from postroom.diagnostics import Problem
 from postroom.errors import BrokerError, SettingsError
 from postroom.message import Message
 
@@ -53,7 +70,7 @@ class BrokerFeatures:
     connects_per_queue: bool = False
     """Listing dead letters connects to each queue, which is too slow for a monitor."""
     retention_is_ttl: bool = False
-    """`Rewindable.kept_for` is a time to live: handled messages are deleted, duplicates are not."""
+    """`kept_for` is a time to live: handled messages are deleted, duplicates are not."""
     external_routes: bool = False
     """It can be the broker of a route that Debezium publishes."""
     counts_in_flight: bool = True
@@ -91,7 +108,8 @@ class Delivery(Protocol):
     """One message delivered to a consumer. Exactly one of the four methods completes it.
 
     Each raises `DeliveryLost` if the broker has since reassigned the message to another consumer,
-    and `BrokerUnavailable` if the broker could not be reached.
+    and `BrokerUnavailable` if the broker could not be reached. It may also have the attributes of
+    `DeliveryFacts`.
     """
 
     @property
@@ -139,72 +157,68 @@ class Delivery(Protocol):
         ...
 
 
-@runtime_checkable
-class Positioned(Protocol):
-    """A delivery that reports its message's position in the broker (optional)."""
-
-    @property
-    def broker_position(self) -> str:
-        """For operators, in the broker's terms: `topic orders, partition 3, offset 17`."""
-        ...
+class _Facts:
+    def __init__(self, subject: object) -> None:
+        self.subject = subject
 
 
-class Dated(Protocol):
-    """A delivery from a broker that gives a new group the messages of the past (optional).
+class _Default[T]:
+    """The subject's current attribute of the same name, or a default if it has none."""
 
-    `postroom move` skips those that are older than the inbox of their former consumer.
+    def __init__(self, default: T) -> None:
+        self._default = default
+
+    def __set_name__(self, owner: type, name: str) -> None:
+        self._name = name
+
+    def __get__(self, facts: _Facts | None, owner: type) -> T:
+        return getattr(facts and facts.subject, self._name, self._default)
+
+
+class DeliveryFacts(_Facts):
+    """The optional attributes of a `Delivery`, with their defaults.
+
+    A driver gives its deliveries the ones that apply. `DeliveryFacts(delivery)` reads them.
     """
 
-    @property
-    def published_at(self) -> datetime | None:
-        """When the broker got the message."""
-        ...
+    broker_position = _Default("")
+    """For operators, in the broker's terms: `topic orders, partition 3, offset 17`."""
+    published_at = _Default[datetime | None](None)
+    """When the broker got the message. Needed if a new group gets the messages of the past:
+    `postroom move` skips those that are older than the inbox of their former consumer."""
+    is_partitioned = _Default(default=False)
+    """Whether other messages of its topic may be in another partition, session or group."""
+    partition_index = _Default(0)
+    """Its partition's index in `QueueStatus.ready_by_partition`."""
+    is_revoked = _Default(default=False)
+    """Whether its partition has gone to another process, so that no handler may start for it.
+    The later deliveries of that partition must then be revoked too."""
+    delivery_count = _Default[int | None](None)
+    """1 at first, plus 1 each time that the broker got it back; None without a delivery limit.
+    Waiting uses at most half of its deliveries, or the first two if the limit is unknown."""
+    delivery_limit = _Default[int | None](None)
+    """The count of the last delivery that the broker makes; None if it is unknown."""
+    assumes_limit = _Default(default=False)
+    """Whether the driver could not read `delivery_limit`, and reports the broker's default."""
+    acks_locally = _Default(default=False)
+    """Whether `ack` never waits for the broker."""
+    with_timestamp = _Default[Callable[[Message], Message] | None](None)
+    """Adds the time of a Kafka record to a message's broker fields."""
+    as_foreign = _Default[Message | None](None)
+    """A Kafka record without Postroom's headers, if those were written for another value."""
 
 
-class Assigned(Protocol):
-    """A delivery from a part of a topic that the broker assigns to one process (optional).
+class SubscriptionFacts(_Facts):
+    """The optional attributes of a subscription's iterator, with their defaults."""
 
-    A driver may implement either property alone; a missing one counts as False.
-    """
-
-    @property
-    def is_partitioned(self) -> bool:
-        """Whether other messages of its topic may be in another partition, session or group."""
-        ...
-
-    @property
-    def is_revoked(self) -> bool:
-        """Whether its part has gone to another process, so that no handler may start for it.
-
-        The later deliveries of that part must then be revoked too.
-        """
-        ...
-
-
-class Counted(Protocol):
-    """A delivery from a queue that may have a delivery limit (optional).
-
-    Waiting uses at most half of its deliveries, or the first two if the limit is unknown. If its
-    subscription receives ahead of the iteration, give the iterator `is_counted = True`.
-    """
-
-    @property
-    def delivery_count(self) -> int | None:
-        """1 at first, plus 1 each time that the broker got it back; None if there is no limit."""
-        ...
-
-    @property
-    def delivery_limit(self) -> int | None:
-        """The count of the last delivery that the broker makes; None if it is unknown."""
-        ...
-
-
-class Resizable(Protocol):
-    """A subscription's iterator whose prefetch can change without requeuing (optional)."""
-
-    async def resize(self, prefetch: int) -> bool:
-        """Return False if this change needs a new subscription."""
-        ...
+    is_counted = _Default(default=False)
+    """Whether it receives ahead of the iteration, and those deliveries count towards a limit."""
+    is_standing_by = _Default(default=False)
+    """Whether it waits for another consumer to leave the queue."""
+    takeover_seconds = _Default(0.0)
+    """How long it must stay unsubscribed for a standby to take over."""
+    resize = _Default[Callable[[int], Awaitable[bool]] | None](None)
+    """Changes the prefetch without requeuing; returns False if that needs a new subscription."""
 
 
 class Subscriber(Protocol):
@@ -217,7 +231,8 @@ class Subscriber(Protocol):
 
         At most `prefetch` deliveries are unacknowledged at a time. On exit, unacknowledged
         deliveries are requeued without counting an attempt. Iterating raises `BrokerUnavailable`
-        when the connection to the broker is lost.
+        when the connection to the broker is lost. The iterator may have the attributes of
+        `SubscriptionFacts`.
         """
         ...
 
@@ -291,51 +306,6 @@ class Source:
             )
 
 
-@runtime_checkable
-class SourceReader(Protocol):
-    """For a broker that can consume from queues, topics or streams that others own (optional)."""
-
-    def set_source(self, group: str, source: Source, *, broker_retries: bool) -> None:
-        """Apply the source to all later calls about this group. Idempotent, and does no I/O.
-
-        Arguments and results keep the name `group`. `broker_retries` tells whether its consumer
-        leaves retries and dead letters to the broker. Raises SettingsError.
-        """
-        ...
-
-
-@runtime_checkable
-class OrderOptional(Protocol):
-    """For a broker that keeps keys in order by letting only one process read (optional)."""
-
-    def set_ordered(self, group: str, *, ordered: bool) -> None:
-        """Let all of the group's later subscriptions read at once, unless `ordered`. No I/O."""
-        ...
-
-
-@runtime_checkable
-class FieldCarrier(Protocol):
-    """For a broker that can send some of `Message.broker_fields` (optional)."""
-
-    def check_fields(self, message: Message, destination: Destination | None = None) -> None:
-        """Raise RefusedForGood, naming a field that it cannot send as given.
-
-        With a destination, that includes the payload and the text headers.
-        Does no I/O, and may be called from any thread, also before `open`.
-        """
-        ...
-
-
-def check_broker_fields(
-    broker: object, message: Message, destination: Destination | None = None
-) -> None:
-    """Raise RefusedForGood unless the broker can send the message's `broker_fields`."""
-    if isinstance(broker, FieldCarrier):
-        broker.check_fields(message, destination)
-    else:
-        message.broker_fields.require_only(getattr(broker, "name", "this broker"))
-
-
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Destination:
     """Where a route publishes in a broker that others own; `Route` describes the fields."""
@@ -364,40 +334,6 @@ class Destination:
                 )
 
 
-@runtime_checkable
-class DestinationWriter(Protocol):
-    """For a broker that can publish to exchanges, queues or streams that others own (optional)."""
-
-    def add_destination(self, destination: Destination) -> None:
-        """Note that a route publishes there. Idempotent, and does no I/O. Raises SettingsError."""
-        ...
-
-    async def publish_to(
-        self,
-        destination: Destination,
-        messages: Sequence[Message],
-        *,
-        timeout: timedelta,
-        pipelined: bool,
-    ) -> Sequence[BrokerError | None]:
-        """Like `publish` or `publish_pipelined`; it creates, changes and trims nothing there."""
-        ...
-
-
-@runtime_checkable
-class RouteInspector(Protocol):
-    """For a broker that can check where a route publishes (optional)."""
-
-    async def inspect_route(
-        self, destination: Destination, topics: Mapping[str, str]
-    ) -> Sequence[TopologyPart]:
-        """Return the parts that others own, with their state and warning. Changes nothing.
-
-        `topics` has the topic of each known message type. Raises BrokerUnavailable.
-        """
-        ...
-
-
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Sample:
     """A message that was read without being consumed; the fields are those of its delivery."""
@@ -405,22 +341,6 @@ class Sample:
     message: Message
     native_id: str | None = None
     is_partitioned: bool = False
-
-
-@runtime_checkable
-class Sampler(Protocol):
-    """For a broker whose messages can be read without consuming them (optional)."""
-
-    def sampling_risk(self, group: str) -> str | None:
-        """Return how `sample` could disturb a running consumer; None if it cannot."""
-        ...
-
-    async def sample(self, topics: Sequence[str], *, group: str, limit: int) -> Sequence[Sample]:
-        """Return the first messages of the group's queue, or the newest of a topic or stream.
-
-        Creates nothing, and moves no group's position. Raises BrokerUnavailable.
-        """
-        ...
 
 
 ALL_TOPICS = "*"
@@ -451,19 +371,6 @@ class Gap:
         return self.end - self.start
 
 
-@runtime_checkable
-class GapReporter(Protocol):
-    """For a broker that shows a gap only until the group reads past it (optional)."""
-
-    def report_gaps(self, group: str, record: Callable[[Gap], Awaitable[None]]) -> None:
-        """Let the group's later subscriptions call `record` for each gap. Does no I/O.
-
-        A gap must stay in `QueueStatus.gaps` until `record` has returned, which takes as long as
-        an outage of the database. It may be reported more than once.
-        """
-        ...
-
-
 @dataclass(frozen=True, slots=True, kw_only=True)
 class QueueStatus:
     """The backlog of one group on one topic."""
@@ -492,7 +399,7 @@ class QueueStatus:
     """The losses that the broker shows now."""
     ready_by_partition: Sequence[int] = field(default=(), compare=False, repr=False)
     """Set if no count includes what subscribers have prefetched. Each delivery then has its index
-    in the attribute `partition_index`."""
+    in `DeliveryFacts.partition_index`."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -507,177 +414,6 @@ class DeadLetter:
     attempts: int
     """Failed attempts, the last included."""
     died_at: datetime
-
-
-@runtime_checkable
-class Pipelining(Protocol):
-    """For a broker whose `publish` has only one message per key in flight (optional)."""
-
-    async def publish_pipelined(
-        self, messages: Sequence[Message], *, timeout: timedelta
-    ) -> Sequence[BrokerError | None]:
-        """Like `publish`, but without waiting for the previous message of the same key.
-
-        Used for routes that accept losing a key's order when one of its messages is refused, and
-        for at-most-once routes.
-        """
-        ...
-
-
-@runtime_checkable
-class Keeper(Protocol):
-    """For a broker that lets operators inspect and manage queues and dead letters (optional)."""
-
-    async def queues(self) -> Sequence[QueueStatus]:
-        """Return the status of each group and topic, with topics that have no group first.
-
-        Raises ListingUnavailable if this client may send or receive, but not list.
-        """
-        ...
-
-    async def dead_letters(
-        self, group: str | None = None, *, limit: int = 100
-    ) -> Sequence[DeadLetter]:
-        """Return dead letters, oldest first."""
-        ...
-
-    async def replay_dead(
-        self, group: str, positions: Sequence[int] | None = None, *, limit: int = 1000
-    ) -> int:
-        """Move dead letters to the end of their group's queue, with attempts reset to 0.
-
-        Without `positions`, takes the oldest. Returns the count. The id is unchanged, so an inbox
-        that already has it drops the duplicate.
-        """
-        ...
-
-    async def discard_dead(
-        self, group: str, positions: Sequence[int] | None = None, *, limit: int = 1000
-    ) -> int:
-        """Delete dead letters permanently; return how many."""
-        ...
-
-    async def drop_group(self, group: str, topics: Sequence[str] | None = None) -> int:
-        """Remove a group's subscription to these topics, or to all topics.
-
-        Deletes the group's unfinished messages and dead letters of these topics, and returns their
-        count.
-        """
-        ...
-
-
-@runtime_checkable
-class DeadLetterLookup(Protocol):
-    """For a `Keeper` that finds dead letters by id without returning all of them (optional)."""
-
-    async def dead_letters_with(self, group: str, ids: Collection[str]) -> Sequence[DeadLetter]:
-        """Return the group's dead letters with these message ids, oldest first."""
-        ...
-
-
-@runtime_checkable
-class PassivePing(Protocol):
-    """For a broker that can test its connection without declaring or publishing (optional)."""
-
-    async def ping_passively(self) -> None:
-        """Check as much of `ping` as reading allows. Raises BrokerUnavailable."""
-        ...
-
-
-@runtime_checkable
-class Introduced(Protocol):
-    """For a `Keeper` that cannot list its groups and must be given their names (optional)."""
-
-    def know(self, groups: Iterable[str]) -> None:
-        """Include these groups in listings from now on, if they exist."""
-        ...
-
-
-@runtime_checkable
-class TopicsIntroduced(Protocol):
-    """For a broker that must be told which of its topics concern Postroom (optional)."""
-
-    def know_topics(self, topics: Iterable[str], *, group: str | None) -> None:
-        """Include these topics in listings and checks; `group` consumes them, unless it is None."""
-        ...
-
-
-@runtime_checkable
-class SizeLimited(Protocol):
-    """For a broker whose server limits the size of payload and headers together (optional)."""
-
-    async def message_limit(self) -> int | None:
-        """Return the limit in bytes; None if it is unknown. Raises BrokerUnavailable."""
-        ...
-
-
-@runtime_checkable
-class LagReader(Protocol):
-    """For a broker that is no `Keeper`, but can tell how far a group is behind (optional)."""
-
-    async def lag(self, groups: Mapping[str, Sequence[str]]) -> Mapping[str, int]:
-        """Return the unacknowledged messages of these groups, each mapped to its topics.
-
-        A group that cannot be inspected is left out. Raises BrokerUnavailable.
-        """
-        ...
-
-
-@runtime_checkable
-class BacklogReader(Protocol):
-    """For a broker that is no `Keeper`, but can describe the queues of given groups (optional)."""
-
-    async def backlog(self, groups: Mapping[str, Sequence[str]]) -> Sequence[QueueStatus]:
-        """Return the queues of these groups, each mapped to its topics, or to none if unknown.
-
-        A group that cannot be inspected is left out. Raises BrokerUnavailable.
-        """
-        ...
-
-
-@runtime_checkable
-class Rewindable(Protocol):
-    """For a broker that retains messages after they are handled (optional).
-
-    A new group, or one that an operator rewinds, receives them again.
-    """
-
-    async def kept_for(self, topics: Sequence[str]) -> timedelta | None:
-        """Return the maximum age of a message that can be redelivered from these topics.
-
-        None if it is unknown, or if messages are never deleted. Raises BrokerUnavailable.
-        """
-        ...
-
-
-@runtime_checkable
-class UnlimitedRetention(Protocol):
-    """For a broker that may retain handled messages without an age limit (optional)."""
-
-    async def kept_forever(self, topics: Sequence[str]) -> Sequence[str]:
-        """Return the topics or streams that do so, for these topics. Raises BrokerUnavailable."""
-        ...
-
-
-@runtime_checkable
-class Compacting(Protocol):
-    """For a broker that may keep only the newest message of each key (optional)."""
-
-    async def compacted(self, topics: Sequence[str]) -> Sequence[str]:
-        """Return those of these topics that are compacted. Raises BrokerUnavailable."""
-        ...
-
-
-@runtime_checkable
-class ExpiringPositions(Protocol):
-    """For a broker that forgets the position of a group that has been stopped (optional)."""
-
-    async def skipped_at_start(self, topics: Sequence[str], *, group: str) -> int:
-        """Return how many messages `Source.start` would skip; 0 if the group has any position.
-
-        Changes nothing. Raises BrokerUnavailable.
-        """
-        ...
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -700,54 +436,374 @@ class TopologyPart:
 
 
 APPLY = "`postroom topology MODULE:CONSUMER --apply` creates what is missing"
-"""The hint that ends a `Builder`'s error about missing topology."""
+"""The hint that ends a driver's error about missing topology."""
 
 
-@runtime_checkable
-class GroupPreparer(Protocol):
-    """For a broker on which even a subscription that is left at once takes messages (optional)."""
+class Move(NamedTuple):
+    """A change of an existing group's number of partitions."""
+
+    group: str
+    found: int | None
+    wanted: int | None
+
+    def __str__(self) -> str:
+        """Describe it for a message."""
+        found, wanted = (f"partitions={n}" if n else "no partitions" for n in self[1:])
+        return f"the group {self.group!r} from {found} to {wanted}"
+
+
+def overrides(broker: BaseBroker, *methods: str) -> bool:
+    """Return whether the driver replaces the default of any of these methods."""
+    return any(
+        getattr(broker, name, overrides).__module__ != overrides.__module__ for name in methods
+    )
+
+
+class _Overrides:
+    """A fact that follows from a driver's methods, so that it cannot contradict them."""
+
+    def __init__(self, *methods: str) -> None:
+        self._methods = methods
+
+    def __get__(self, broker: BaseBroker | None, owner: type) -> bool:
+        return broker is not None and overrides(broker, *self._methods)
+
+
+if TYPE_CHECKING:
+    _Required = Broker
+else:  # the protocol's properties would keep a driver from assigning `name` and `features`
+    _Required = ABC
+
+
+class BaseBroker(_Required):
+    """The defaults of a `Broker`; a driver overrides those that are wrong for its broker.
+
+    A method that is not async does no I/O. The others raise BrokerUnavailable.
+    """
+
+    process_identity: str | None = None
+    """The name of a set option whose value no two consuming processes may share."""
+    unchecked_gaps: Mapping[tuple[str, str], str] = {}
+    """By group and topic, why the last listing of the backlog could not look for gaps."""
+
+    pipelines_keys = _Overrides("publish_pipelined")
+    has_passive_ping = _Overrides("ping_passively")
+    checks_fields = _Overrides("check_fields")
+    needs_group_names = _Overrides("know")
+    retains_messages = _Overrides("kept_for", "kept_forever")
+    forgets_positions = _Overrides("skipped_at_start")
+    keeps_unused_bindings = _Overrides("remove_unused")
+    looks_up_dead_letters = _Overrides("dead_letters_with")
+    can_sample = _Overrides("sample")
+
+    def __init_subclass__(cls, **options: Any) -> None:
+        """Raise SettingsError for a class with the methods of a part that it lacks."""
+        super().__init_subclass__(**options)
+        if cls.__module__ != __name__:
+            _require_bases(cls, cls)
+
+    async def publish_pipelined(
+        self, messages: Sequence[Message], *, timeout: timedelta
+    ) -> Sequence[BrokerError | None]:
+        """Like `publish`; override it if that waits for the previous message of the same key.
+
+        Used for routes that accept losing a key's order when one of its messages is refused, and
+        for at-most-once routes.
+        """
+        return await self.publish(messages, timeout=timeout)
+
+    async def ping_passively(self) -> None:
+        """Check as much of `ping` as reading allows, if `features.read_only_ping` is False."""
+
+    def expire_metadata(self) -> None:
+        """Forget what is cached about topics; a relay calls it when a route resumes."""
+
+    def check_fields(self, message: Message, destination: Destination | None = None) -> None:
+        """Raise RefusedForGood, naming one of `Message.broker_fields` that cannot be sent as given.
+
+        With a destination, that includes the payload and the text headers. It may be called from
+        any thread, also before `open`. If it is overridden, `publish` must refuse the same.
+        """
+        message.broker_fields.require_only(getattr(self, "name", "this broker"))
+
+    def know(self, groups: Iterable[str]) -> None:
+        """Include these groups in listings from now on, if the broker cannot list its groups."""
+
+    def know_topics(self, topics: Iterable[str], *, group: str | None) -> None:
+        """Include these topics in listings and checks; `group` consumes them, unless it is None."""
+
+    def set_ordered(self, group: str, *, ordered: bool) -> None:
+        """Let all of the group's later subscriptions read at once, unless `ordered`."""
+
+    def report_gaps(self, group: str, record: Callable[[Gap], Awaitable[None]]) -> None:
+        """Let the group's later subscriptions call `record` for each gap that they read past.
+
+        A gap must stay in `QueueStatus.gaps` until `record` has returned, which takes as long as
+        an outage of the database. It may be reported more than once.
+        """
 
     async def prepare_group(self, topics: Sequence[str], *, group: str) -> None:
-        """Create what `subscribe` would create, and receive nothing."""
-        ...
+        """Create what `subscribe` would; override it if a short subscription takes messages."""
+        async with self.subscribe(topics, group=group, prefetch=1):
+            pass
+
+    async def check_subscription(
+        self, group: str, topics: Sequence[str], *, repair: bool
+    ) -> Sequence[Problem]:
+        """Return why the group may not receive all of these topics; empty if it does.
+
+        With `repair`, first add the missing topics if permitted; a consumer does that whenever
+        it subscribes. Without, change nothing. A group that does not exist is left to `subscribe`.
+        """
+        return ()
+
+    async def diagnose(self) -> Sequence[Problem]:
+        """Return the problems of the server's configuration, and change nothing."""
+        return ()
+
+    async def message_limit(self) -> int | None:
+        """Return the server's limit in bytes for payload and headers together, if it is known."""
+        return None
+
+    async def kept_for(self, topics: Sequence[str]) -> timedelta | None:
+        """Return the maximum age of a handled message that a new or rewound group receives again.
+
+        None if it is unknown, or if messages are never deleted.
+        """
+        return None
+
+    async def kept_forever(self, topics: Sequence[str]) -> Sequence[str]:
+        """Return the topics or streams that retain these topics' messages without an age limit."""
+        return ()
+
+    async def compacted(self, topics: Sequence[str]) -> Sequence[str]:
+        """Return those of these topics that keep only the newest message of each key."""
+        return ()
+
+    async def skipped_at_start(self, topics: Sequence[str], *, group: str) -> int:
+        """Return how many messages `Source.start` would skip; 0 if the group has any position.
+
+        Override it if the broker forgets the position of a stopped group. Changes nothing.
+        """
+        return 0
 
 
-@runtime_checkable
-class Builder(Protocol):
-    """For a broker whose topology must be created beforehand (optional)."""
+class HasTopology(BaseBroker):
+    """The part for a broker whose resources must be created beforehand.
 
+    In each method, `groups` maps a group to its topics.
+    """
+
+    @abstractmethod
     def topology(self, groups: Mapping[str, Sequence[str]]) -> Sequence[TopologyPart]:
-        """Return what must exist for these groups, each mapped to its topics. Does no I/O."""
-        ...
+        """Return what must exist for these groups."""
 
+    @abstractmethod
     async def apply_topology(self, groups: Mapping[str, Sequence[str]]) -> None:
         """Create the missing parts of the topology, and leave existing ones unchanged.
 
-        Raises SettingsError if a part exists with different settings, and BrokerUnavailable.
+        Raises SettingsError if a part exists with different settings.
         """
-        ...
 
-
-@runtime_checkable
-class TopologyInspector(Protocol):
-    """For a `Builder` that can compare a topology with what exists (optional)."""
-
+    @abstractmethod
     async def inspect_topology(
         self, groups: Mapping[str, Sequence[str]], *, other_topics: Collection[str] = ()
     ) -> Sequence[TopologyPart]:
         """Return the parts of `topology` with their state, and the unused ones. Changes nothing.
 
-        A broker that cannot list bindings tests those of `other_topics`. Raises BrokerUnavailable.
+        A broker that cannot list bindings tests those of `other_topics`.
         """
-        ...
-
-
-@runtime_checkable
-class TopologyPruner(Protocol):
-    """For a `TopologyInspector` whose groups keep receiving a topic that they left (optional)."""
 
     async def remove_unused(
         self, groups: Mapping[str, Sequence[str]], *, other_topics: Collection[str] = ()
     ) -> None:
-        """Remove the parts that `inspect_topology` reports as unused, and no queued message."""
-        ...
+        """Remove the parts that `inspect_topology` reports as unused, and no queued message.
+
+        Override it if a group keeps receiving a topic that it has left.
+        """
+
+    async def moves(self, groups: Mapping[str, Sequence[str]]) -> Sequence[Move]:
+        """Return the groups that `apply_topology` would move to the option `partitions`."""
+        return ()
+
+
+class HasBacklog(BaseBroker):
+    """The part for a broker that can describe and delete the queues of given groups."""
+
+    @abstractmethod
+    async def backlog(self, groups: Mapping[str, Sequence[str]]) -> Sequence[QueueStatus]:
+        """Return the queues of these groups, each mapped to its topics, or to none if unknown.
+
+        A group that does not exist, or cannot be inspected, is left out.
+        """
+
+    @abstractmethod
+    async def drop_group(self, group: str, topics: Sequence[str] | None = None) -> int:
+        """Remove a group's subscription to these topics, or to all topics.
+
+        Deletes the group's unfinished messages and dead letters of these topics, and returns their
+        count. Raises InvalidOperation if others own the group.
+        """
+
+    async def unfinished(
+        self, topics: Sequence[str], *, group: str
+    ) -> tuple[int, datetime | None] | None:
+        """Return the number of ready and unacknowledged messages, and the time of the oldest.
+
+        None if the group cannot be inspected. A running consumer calls it.
+        """
+        listed = await self.backlog({group: topics})
+        queues = [queue for queue in listed if queue.topic in (ALL_TOPICS, *topics)]
+        oldest_at = min((queue.oldest_at for queue in queues if queue.oldest_at), default=None)
+        return (sum(queue.ready + queue.out for queue in queues), oldest_at) if queues else None
+
+    async def count_members(self, group: str) -> int:
+        """Return the group's subscribers, if `QueueStatus.consumers` may omit some; else 0."""
+        return 0
+
+    def group_name(self, group: str) -> str:
+        """Return the broker's name for the group, by which another `Source` could name it."""
+        return group
+
+
+class HasDeadLetters(HasBacklog):
+    """The part for a broker that lists all its queues, and lets operators manage dead letters."""
+
+    @abstractmethod
+    async def queues(self) -> Sequence[QueueStatus]:
+        """Return the status of each group and topic, with topics that have no group first.
+
+        Raises ListingUnavailable if this client may send or receive, but not list.
+        """
+
+    @abstractmethod
+    async def dead_letters(
+        self, group: str | None = None, *, limit: int = 100
+    ) -> Sequence[DeadLetter]:
+        """Return dead letters, oldest first."""
+
+    @abstractmethod
+    async def replay_dead(
+        self, group: str, positions: Sequence[int] | None = None, *, limit: int = 1000
+    ) -> int:
+        """Move dead letters to the end of their group's queue, with attempts reset to 0.
+
+        Without `positions`, takes the oldest. Returns the count. The id is unchanged, so an inbox
+        that already has it drops the duplicate.
+        """
+
+    @abstractmethod
+    async def discard_dead(
+        self, group: str, positions: Sequence[int] | None = None, *, limit: int = 1000
+    ) -> int:
+        """Delete dead letters permanently; return how many."""
+
+    async def backlog(self, groups: Mapping[str, Sequence[str]]) -> Sequence[QueueStatus]:
+        """Return these groups' entries of `queues`, for all their topics."""
+        return [queue for queue in await self.queues() if queue.group in groups]
+
+    async def dead_letters_with(self, group: str, ids: Collection[str]) -> Sequence[DeadLetter]:
+        """Return the group's dead letters with these message ids, oldest first.
+
+        Override it if the broker finds them without reading or changing the others.
+        """
+        letters = await self.dead_letters(group, limit=1_000_000_000)
+        return [letter for letter in letters if letter.message.id in ids]
+
+    def replay_order_risk(self, group: str) -> str | None:
+        """Return why the group's last replay may have reordered messages, if it may have."""
+        return None
+
+
+class UsesExisting(BaseBroker):
+    """The part for a broker that can use queues, topics or streams that others own."""
+
+    @abstractmethod
+    def set_source(self, group: str, source: Source, *, broker_retries: bool) -> None:
+        """Apply the source to all later calls about this group. Idempotent.
+
+        Arguments and results keep the name `group`. `broker_retries` tells whether its consumer
+        leaves retries and dead letters to the broker. Raises SettingsError.
+        """
+
+    def add_destination(self, destination: Destination) -> None:
+        """Note that a route publishes there. Idempotent. Raises SettingsError, as by default."""
+        destination.require_only(self.name)
+
+    async def publish_to(
+        self,
+        destination: Destination,
+        messages: Sequence[Message],
+        *,
+        timeout: timedelta,
+        pipelined: bool,
+    ) -> Sequence[BrokerError | None]:
+        """Like `publish` or `publish_pipelined`; it creates, changes and trims nothing there.
+
+        Called only for a destination that `add_destination` has accepted.
+        """
+        raise NotImplementedError
+
+    async def inspect_route(
+        self, destination: Destination, topics: Mapping[str, str]
+    ) -> Sequence[TopologyPart]:
+        """Return the parts that others own, with their state and warning. Changes nothing.
+
+        `topics` has the topic of each known message type.
+        """
+        return ()
+
+    def sampling_risk(self, group: str) -> str | None:
+        """Return how `sample` could disturb a running consumer; None if it cannot."""
+        return None
+
+    async def sample(self, topics: Sequence[str], *, group: str, limit: int) -> Sequence[Sample]:
+        """Return the first messages of the group's queue, or the newest of a topic or stream.
+
+        Creates nothing, and moves no group's position.
+        """
+        return ()
+
+
+_TELLING_METHODS: Mapping[type, Sequence[str]] = {
+    HasTopology: ("apply_topology", "inspect_topology", "remove_unused"),
+    HasDeadLetters: ("replay_dead",),
+    HasBacklog: ("backlog", "lag"),
+    UsesExisting: ("set_source", "publish_to", "inspect_route", "sampling_risk"),
+    BaseBroker: [name for name, one in vars(BaseBroker).items() if inspect.isfunction(one)],
+}
+
+
+def _require_bases(driver: object, cls: type) -> None:
+    """Refuse a driver whose methods would be ignored, because checks depend on them."""
+    for base, methods in _TELLING_METHODS.items():
+        # Not `issubclass`, which is unreliable while an abstract class is being created.
+        for name in () if base in cls.__mro__ else methods:
+            if name[0] != "_" and callable(inspect.getattr_static(driver, name, None)):
+                raise SettingsError(
+                    f"the broker driver {cls.__name__} has the method `{name}`, which would not "
+                    f"be used: derive the class from postroom.broker.{base.__name__}"
+                )
+
+
+class _Plain(BaseBroker):
+    """A driver without a base class, and the defaults."""
+
+    def __init__(self, broker: object) -> None:
+        _require_bases(broker, type(broker))
+        self._broker = broker
+
+    def __getattr__(self, name: str) -> Any:
+        if name not in get_protocol_members(Broker):
+            raise AttributeError(name)
+        return getattr(self._broker, name)
+
+
+def with_defaults(broker: object) -> BaseBroker:
+    """Return the driver as a `BaseBroker`.
+
+    Raises SettingsError if it has optional methods without their base class.
+    """
+    if isinstance(broker, BaseBroker):
+        return broker
+    return cast("Callable[[object], BaseBroker]", _Plain)(broker)

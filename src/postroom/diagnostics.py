@@ -22,19 +22,3 @@ class Diagnosable(Protocol):
     async def diagnose(self) -> Sequence[Problem]:
         """Return the problems found, and change nothing. Raises if the server is unavailable."""
         ...
-
-
-@runtime_checkable
-class SubscriptionChecker(Protocol):
-    """A broker where an existing group can lack one of the topics that its consumer handles."""
-
-    async def check_subscription(
-        self, group: str, topics: Sequence[str], *, repair: bool
-    ) -> Sequence[Problem]:
-        """Return why the group may not receive all of these topics; empty if it does.
-
-        With `repair`, first add the missing topics if permitted; a consumer does that whenever
-        it subscribes. Without, change nothing. A group that does not exist is left to
-        `subscribe`. Raises BrokerUnavailable.
-        """
-        ...

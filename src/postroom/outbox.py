@@ -20,7 +20,7 @@ from postroom._derived_ids import (
 )
 from postroom._internal.arguments import check_arguments
 from postroom._internal.logs import get_logger
-from postroom.broker import check_broker_fields
+from postroom.broker import with_defaults
 from postroom.chain import CAUSATION, chained, headers_size
 from postroom.codecs.encoding import (
     UNIQUE_NEEDS_PUT,
@@ -756,7 +756,7 @@ class _Encoder:
             if route.external:
                 message.broker_fields.require_only(f"the connector of the route {route.name!r}")
             elif broker is not None and (route.destination or FIELDS in message.headers):
-                check_broker_fields(broker, message, route.destination)
+                with_defaults(broker).check_fields(message, route.destination)
         except RefusedForGood as error:
             return error.reason
         return None

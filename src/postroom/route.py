@@ -8,7 +8,7 @@ from typing import Literal
 from postroom._cloudevents import is_source
 from postroom._internal.arguments import check_arguments, check_fields
 from postroom._internal.patterns import check_globs, matches_glob
-from postroom.broker import Destination, DestinationWriter
+from postroom.broker import Destination, UsesExisting
 from postroom.errors import SettingsError
 from postroom.message import Message
 from postroom.retry import RetryPolicy
@@ -210,7 +210,7 @@ def introduce_route(route: Route, broker: object) -> None:
     if not destination:
         return
     try:
-        if isinstance(broker, DestinationWriter):
+        if isinstance(broker, UsesExisting):
             broker.add_destination(destination)
         elif (driver := getattr(broker, "name", "this broker")) not in _LOCAL_BROKERS:
             destination.require_only(driver)

@@ -6,7 +6,7 @@ from datetime import timedelta
 import pytest
 
 from postroom import Message
-from postroom.broker import Builder
+from postroom.broker import HasTopology
 from postroom.consumer import Consumer
 from postroom.drivers import open_broker
 from postroom.stores.memory import MemoryStore
@@ -26,7 +26,7 @@ async def handled_and_dead(url, topic, shift):
     consumer.on(topic)(lambda _message, context: handled.append(context.message.id))
     await store.open()
     await driver.open()
-    if isinstance(driver, Builder):
+    if isinstance(driver, HasTopology):
         await driver.apply_topology({"billing": [topic]})
     now = await store.now()
     messages = [

@@ -16,7 +16,7 @@ from uuid import uuid4
 import pytest
 
 from postroom import Consumer, Context, Message, events, ids
-from postroom.broker import Broker, Builder, Keeper, Positioned
+from postroom.broker import Broker, HasDeadLetters, HasTopology
 from postroom.brokers.kafka import KafkaBroker
 from postroom.brokers.kafka.mapping import message_of
 from postroom.brokers.nats import NatsBroker
@@ -135,7 +135,7 @@ class ForeignTests:
         ids=["structured", "binary", "odd headers", "bare envelope"],
     )
     async def test_retry_dead_letter_and_replay_keep_the_message(self, broker, odd):
-        if isinstance(broker, Builder):
+        if isinstance(broker, HasTopology):
             await broker.apply_topology({"billing": [self.topic]})
         await self.send(odd)
 
@@ -144,7 +144,7 @@ class ForeignTests:
             await first.retry(SOON, "not yet")
             second = await receive(box)
             await second.reject("never")
-            if isinstance(broker, Keeper):
+            if isinstance(broker, HasDeadLetters):
                 copies = [letter.message for letter in await broker.dead_letters("billing")]
                 await broker.replay_dead("billing")
                 copies.append((await receive(box)).message)
@@ -155,7 +155,6 @@ class ForeignTests:
         for copy in (second.message, *copies):
             assert copy == first.message
         if self.position:
-            assert isinstance(second, Positioned)
             assert re.fullmatch(self.position, second.broker_position)
 
     async def _consumed(self, broker: Broker, folder: Path, policy: Ids) -> list[str]:
@@ -189,7 +188,7 @@ class ForeignTests:
             context.connection.execute("create table if not exists effect (id text)")
             context.connection.execute("insert into effect values (?)", (message.id,))
 
-        if isinstance(broker, Builder):
+        if isinstance(broker, HasTopology):
             await broker.apply_topology({"billing": consumer.topics})
         for odd in ODD.values():
             await self.send(odd)

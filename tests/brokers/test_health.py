@@ -12,7 +12,7 @@ import pytest
 
 from postroom import events
 from postroom.app import Postroom
-from postroom.broker import Builder
+from postroom.broker import HasTopology
 from postroom.consumer import Consumer
 from postroom.lab.servers.proxy import Proxy
 from postroom.settings import Settings
@@ -54,7 +54,7 @@ async def consuming(postroom: Postroom, topic: str) -> AsyncIterator[None]:
     assert isinstance(store, MemoryStore)
     consumer = Consumer("billing", begin=store.begin, store=store, probe=SOON)
     consumer.on(topic)(lambda _message, _context: None)
-    if isinstance(postroom.broker, Builder):
+    if isinstance(postroom.broker, HasTopology):
         await postroom.broker.apply_topology({"billing": consumer.topics})
     task = asyncio.ensure_future(postroom.run_consumer(consumer, stop))
     yield

@@ -14,7 +14,7 @@ import pytest
 from azure.servicebus import ServiceBusMessage
 
 from postroom import Consumer, Postroom, Route, Source, events, ids, message
-from postroom.broker import ALL_TOPICS, Builder
+from postroom.broker import ALL_TOPICS, HasTopology
 from postroom.brokers.sqs import mapping, names
 from postroom.cli.commands.topology import create_topology
 from postroom.consumer.receiving.identifier import Identifier
@@ -275,7 +275,7 @@ async def deliveries_of(system, source, topic, *sends):
     await broker.open()
     deliveries = []
     try:
-        if isinstance(broker, Builder):
+        if isinstance(broker, HasTopology):
             await broker.apply_topology({"billing": [topic]})
         async with broker.subscribe([topic], group="billing", prefetch=1) as subscription:
             for send in sends:

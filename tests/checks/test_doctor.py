@@ -11,7 +11,6 @@ import pytest
 
 from postroom import events
 from postroom.app import Postroom
-from postroom.broker import Rewindable
 from postroom.brokers.memory import MemoryBroker
 from postroom.checks import broker as broker_checks
 from postroom.checks import consumer as consumer_checks
@@ -85,7 +84,7 @@ async def test_a_consumer_warns_when_it_starts() -> None:
     consumer = Consumer("invoicing", begin=store.begin, store=store)
     consumer.on("t")(lambda _message, _context: None)
 
-    assert isinstance(postroom.broker, Rewindable)
+    assert postroom.broker.retains_messages
     async with postroom, asyncio.timeout(20):
         await postroom.run_consumer(consumer, stop)
 

@@ -5,13 +5,13 @@ from dataclasses import replace
 import pytest
 
 from postroom import Postroom, Settings
-from postroom.broker import TopologyPart
+from postroom.broker import HasTopology, TopologyPart
 from postroom.brokers.memory import MemoryBroker
 from postroom.connections import sqlite3_transactions
 
 
 class Minimal:
-    """Has no optional protocol."""
+    """Has no optional part."""
 
     name = "theirs"
 
@@ -22,7 +22,7 @@ class Minimal:
             setattr(self, method, getattr(memory, method))
 
 
-class Inspectable(Minimal):
+class Inspectable(Minimal, HasTopology):
     state = "missing"
 
     def topology(self, groups):

@@ -2,12 +2,14 @@
 
 import asyncio
 from contextlib import asynccontextmanager
+from dataclasses import replace
 from datetime import timedelta
 from types import SimpleNamespace
 
 import pytest
 
 from postroom import Consumer, Message
+from postroom.broker import HasBacklog
 from postroom.brokers.memory import MemoryBroker
 from postroom.consumer import ParkGaps
 from postroom.route import Route, Routes
@@ -18,6 +20,18 @@ from tests.sweep.loop import LoopClock, virtual_time
 PATIENCE = ParkGaps(patience=timedelta(seconds=30))
 
 
+class CountsOnly(HasBacklog):
+    """Reports no age, like Kafka."""
+
+    drop_group = None
+
+    def __init__(self, broker):
+        self.subscribe, self._broker = broker.subscribe, broker
+
+    async def backlog(self, groups):
+        return [replace(queue, oldest_at=None) for queue in await self._broker.backlog(groups)]
+
+
 class Shop:
     def __init__(self, reports):
         self.clock = LoopClock()
@@ -26,12 +40,9 @@ class Shop:
         self.versions = []
         self._subscriber = {
             "queues": broker,
-            "lag": SimpleNamespace(subscribe=broker.subscribe, lag=self._lag),
+            "lag": CountsOnly(broker),
             "nothing": SimpleNamespace(subscribe=broker.subscribe),
         }[reports]
-
-    async def _lag(self, _groups):
-        return {queue.group: queue.ready + queue.out for queue in await self.broker.queues()}
 
     async def publish(self, *versions):
         """None stands for a message without a key, which takes a second."""

@@ -128,7 +128,7 @@ async def test_a_timeline_reads_no_dead_letters_that_cannot_have_the_message(sys
     (unsent,), (sent,), (handled,) = await system.dead(), await system.sent(), await system.sent()
     write(system, system.postroom.store.mark("billing", handled))
     monkeypatch.setattr("postroom.operations.timeline.evidence.can_browse", lambda _: False)
-    monkeypatch.setattr("postroom.operations.timeline.evidence.DeadLetterLookup", UnknownBroker)
+    monkeypatch.setattr(system.postroom.broker, "looks_up_dead_letters", False)
     operations = Operations(system.postroom, passive=True)
 
     found = [(await operations.timeline(one)).warnings for one in (unsent, handled, sent)]

@@ -1,4 +1,4 @@
-"""The class that Postroom calls. It implements `Broker`, and the optional protocols below."""
+"""The class that Postroom calls. It implements `Broker`, and two of its optional parts."""
 
 import asyncio
 from collections.abc import AsyncIterator, Collection, Iterable, Mapping, Sequence
@@ -8,7 +8,7 @@ from datetime import timedelta
 from grpc import StatusCode
 
 from postroom import Message, Source
-from postroom.broker import BrokerFeatures, Delivery, TopologyPart
+from postroom.broker import BrokerFeatures, Delivery, HasTopology, TopologyPart, UsesExisting
 from postroom.diagnostics import Problem
 from postroom.errors import BrokerError, BrokerUnavailable
 from postroom_pubsub import mapping, names
@@ -21,7 +21,7 @@ from postroom_pubsub.topology import Topology
 _CLOSED = "the broker is closed"
 
 
-class PubsubBroker:
+class PubsubBroker(HasTopology, UsesExisting):
     """Google Cloud Pub/Sub."""
 
     name = "pubsub"
@@ -102,11 +102,11 @@ class PubsubBroker:
                 self._subscriptions.discard(subscription)
 
     def topology(self, groups: Mapping[str, Sequence[str]]) -> Sequence[TopologyPart]:
-        """`Builder`: list the resources for `postroom topology`."""
+        """List the resources for `postroom topology`."""
         return self._topology.parts(groups)
 
     async def apply_topology(self, groups: Mapping[str, Sequence[str]]) -> None:
-        """`Builder`: create the missing resources."""
+        """Create the missing resources."""
         for group, topics in groups.items():
             await self._topology.apply(self._opened(), group, topics)
 
@@ -116,7 +116,7 @@ class PubsubBroker:
         *,
         other_topics: Collection[str] = (),  # noqa: ARG002 - unused subscriptions are not listed
     ) -> Sequence[TopologyPart]:
-        """`TopologyInspector`: tell `topology` and `doctor` which resources are missing."""
+        """Tell `topology` and `doctor` which resources are missing."""
         return await self._topology.inspect(self._opened(), groups)
 
     async def check_subscription(
@@ -126,21 +126,21 @@ class PubsubBroker:
         *,
         repair: bool,  # noqa: ARG002 - `subscribe` creates or reports a missing subscription
     ) -> Sequence[Problem]:
-        """`SubscriptionChecker`: report risky settings to `doctor` and to a starting consumer."""
+        """Report risky settings to `doctor` and to a starting consumer."""
         return await self._topology.problems(self._opened(), group, topics)
 
     def set_source(self, group: str, source: Source, *, broker_retries: bool) -> None:  # noqa: ARG002
-        """`SourceReader`: let a group read an existing subscription, or existing topics."""
+        """Let a group read an existing subscription, or existing topics."""
         source.require_only("Pub/Sub", "group")
         self._topology.sources[group] = source
 
     def know_topics(self, topics: Iterable[str], *, group: str | None) -> None:
-        """`TopicsIntroduced`: remember the groups for `kept_for`."""
+        """Remember the groups for `kept_for`."""
         if group is not None:
             self._known_topics.setdefault(group, set()).update(topics)
 
     async def kept_for(self, topics: Sequence[str]) -> timedelta | None:
-        """`Rewindable`: let `doctor` compare the retention with that of the inbox."""
+        """Let `doctor` compare the retention with that of the inbox."""
         durations = [
             await self._topology.retention(self._opened(), group, shared)
             for group, known in self._known_topics.items()

@@ -221,7 +221,7 @@ class Subscription:
 
 
 class PubsubDelivery:
-    """Implements `Delivery`, `Assigned` and `Counted` for the first message of a key."""
+    """Implements `Delivery`, with some `DeliveryFacts`, for the first message of a key."""
 
     attempt = None
     redelivered = True

@@ -5,7 +5,7 @@ from contextlib import AsyncExitStack, asynccontextmanager
 
 from fastapi import FastAPI
 
-from postroom.broker import Builder
+from postroom.broker import HasTopology
 from postroom.integrations.asgi import Lifespan
 from shop.module import outboxes
 from shop.ordering import api, saga
@@ -24,7 +24,7 @@ async def set_up() -> None:
         await module.create_tables()
     async with outboxes:
         await outboxes.migrate()
-        if isinstance(broker := outboxes.brokers["default"], Builder):
+        if isinstance(broker := outboxes.brokers["default"], HasTopology):
             groups = {module.name: module.consumer.topics for module in modules}
             await broker.apply_topology(groups)
 

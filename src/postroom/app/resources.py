@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Self
 from weakref import WeakKeyDictionary
 
 from postroom._observers import Observers, Subscribers, naming
-from postroom.broker import Broker, Introduced
+from postroom.broker import Broker, with_defaults
 from postroom.connections.sqlstates import is_transient
 from postroom.connections.tenants import register_outbox
 from postroom.consumer import Consumer
@@ -100,6 +100,8 @@ class Resources:
         for name in settings.brokers:
             if name not in self.brokers:
                 self.brokers[name] = broker_of(settings, name)
+        for driver in self.brokers.values():
+            with_defaults(driver)  # refuses one that lacks a base class
         introduce_routes(self.routes, self.brokers)
         self.owns_brokers = True
         """False for one of many outboxes, whose `Outboxes` opens and closes the shared brokers."""
@@ -139,8 +141,7 @@ class Resources:
         """Pass these group names to the brokers that cannot list their groups."""
         named = list(groups)
         for broker in self.brokers.values():
-            if isinstance(broker, Introduced):
-                broker.know(named)
+            with_defaults(broker).know(named)
 
     def new_desk(self, actor: str) -> Desk:
         """Return a desk that reads the brokers before it prunes, and audits under this name."""

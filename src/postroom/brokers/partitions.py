@@ -1,8 +1,7 @@
 """Partitions of a consumer group, for brokers that have none of their own."""
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Sequence
 from dataclasses import replace
-from typing import NamedTuple, Protocol, runtime_checkable
 
 from postroom.broker import QueueStatus
 from postroom.message import Message
@@ -16,27 +15,6 @@ MOVE = (
     "correct the URL, or stop the relays, let the consumers finish, and move the group with "
     "`postroom topology MODULE:CONSUMER --apply`"
 )
-
-
-class Move(NamedTuple):
-    """A change of an existing group's number of partitions."""
-
-    group: str
-    found: int | None
-    wanted: int | None
-
-    def __str__(self) -> str:
-        """Describe it for a message."""
-        return f"the group {self.group!r} from {describe(self.found)} to {describe(self.wanted)}"
-
-
-@runtime_checkable
-class Moving(Protocol):
-    """For a `Builder` whose `apply_topology` moves groups to the option `partitions`."""
-
-    async def moves(self, groups: Mapping[str, Sequence[str]]) -> Sequence[Move]:
-        """Return the moves that applying these groups would make. Raises BrokerUnavailable."""
-        ...
 
 
 def check_partitions(partitions: int | None) -> None:

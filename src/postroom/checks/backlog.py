@@ -3,7 +3,7 @@
 from collections.abc import Mapping
 from datetime import datetime
 
-from postroom.broker import Broker, Introduced, Keeper, QueueStatus
+from postroom.broker import Broker, HasDeadLetters, QueueStatus
 from postroom.errors import BrokerError
 from postroom.message import State
 from postroom.route import Routes
@@ -34,8 +34,8 @@ class DrainCheck:
     async def _has_empty_queues(self, consumer: str) -> bool:
         queues: list[QueueStatus] = []
         for broker in self._brokers.values():
-            # An introduced broker may omit groups, or deliveries that other processes hold.
-            if not isinstance(broker, Keeper) or isinstance(broker, Introduced):
+            # One that needs group names may omit groups, or deliveries that other processes hold.
+            if not isinstance(broker, HasDeadLetters) or broker.needs_group_names:
                 return False
             try:
                 listed = await broker.queues()

@@ -8,15 +8,7 @@ from pathlib import Path
 
 from postroom._internal.clock import span
 from postroom._internal.store_clock import store_now
-from postroom.broker import (
-    Broker,
-    Builder,
-    Keeper,
-    QueueStatus,
-    Rewindable,
-    SizeLimited,
-    UnlimitedRetention,
-)
+from postroom.broker import Broker, HasDeadLetters, HasTopology, QueueStatus, with_defaults
 from postroom.checks.finding import CONSUMER_PATH, Finding
 from postroom.checks.store import duplicate_risk
 from postroom.consumer import Consumer
@@ -41,9 +33,7 @@ async def broker_retention(
     pruned_before: datetime | None = None,
 ) -> Finding | None:
     """Compare how long handled ids are kept with how long the broker can deliver them again."""
-    if not isinstance(broker, Rewindable) or not topics:
-        return None
-    redeliverable = await broker.kept_for(sorted(topics))
+    redeliverable = await with_defaults(broker).kept_for(sorted(topics)) if topics else None
     if redeliverable is None:
         return None
     if redeliverable <= retention.inbox:
@@ -66,9 +56,7 @@ async def unlimited_retention(
     name: str, broker: Broker, topics: Collection[str], retention: Retention
 ) -> Finding | None:
     """Warn of messages without an age limit, which do harm only after a rewind."""
-    if not isinstance(broker, UnlimitedRetention) or not topics:
-        return None
-    if not (unlimited := await broker.kept_forever(sorted(topics))):
+    if not (topics and (unlimited := await with_defaults(broker).kept_forever(sorted(topics)))):
         return None
     return Finding(
         about=f"broker {name}",
@@ -100,7 +88,7 @@ def missing_queues(
     broker: Broker, queues: Collection[QueueStatus], consumers: Collection[str]
 ) -> Iterator[Finding]:
     """Yield the consumers that have no queue in a broker where it must be created beforehand."""
-    if not (isinstance(broker, Builder) and isinstance(broker, Keeper)):
+    if not (isinstance(broker, HasTopology) and isinstance(broker, HasDeadLetters)):
         return
     for group in sorted({*consumers} - {queue.group for queue in queues}):
         if queue_name := _foreign_queue(broker, group):
@@ -121,7 +109,7 @@ def missing_queues(
         )
 
 
-def _foreign_queue(broker: Builder, group: str) -> str | None:
+def _foreign_queue(broker: HasTopology, group: str) -> str | None:
     try:
         parts = broker.topology({group: ()})
     except ValueError:  # `topology` explains an invalid name
@@ -133,7 +121,7 @@ async def old_letters(
     broker: Broker, retention: Retention, pruned_before: datetime | None
 ) -> AsyncIterator[Finding]:
     """Yield the groups with a dead letter older than the inbox retention or a prune's cutoff."""
-    if not isinstance(broker, Keeper):
+    if not isinstance(broker, HasDeadLetters):
         return
     now = store_now()
     max_letters = math.inf if broker.features.browses_dead_letters else _MAX_SCANNED
@@ -243,7 +231,7 @@ def size_limit(name: str, broker: Broker, limits: Limits) -> Finding | None:
 
 async def server_size_limit(name: str, broker: Broker, limits: Limits) -> Finding | None:
     """Report a payload limit that, with the headers, exceeds the limit of the broker's server."""
-    if not isinstance(broker, SizeLimited) or (accepted := await broker.message_limit()) is None:
+    if (accepted := await with_defaults(broker).message_limit()) is None:
         return None
     room = accepted - min(limits.max_headers_bytes, accepted // 4) - _HEADER_OVERHEAD
     if limits.max_payload_bytes <= room:

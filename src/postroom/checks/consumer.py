@@ -9,7 +9,7 @@ from datetime import timedelta
 
 from postroom._internal.clock import span
 from postroom._observers import Observers
-from postroom.broker import Broker
+from postroom.broker import Broker, with_defaults
 from postroom.checks.broker import broker_retention
 from postroom.checks.finding import Finding, from_driver
 from postroom.checks.store import old_dead
@@ -25,7 +25,6 @@ from postroom.consumer.transactions.checks import (
 )
 from postroom.consumer.transactions.commit_check import CommitCheck
 from postroom.consumer.transactions.executor import Executor
-from postroom.diagnostics import SubscriptionChecker
 from postroom.errors import NoTransaction, PostroomError, StoreError, StoreUnavailable
 from postroom.events import Committed, Event
 from postroom.settings import Retention
@@ -66,8 +65,9 @@ async def subscription(
     with suppress(StoreError):  # the checks of the store report it
         if refused := await refusal(consumer, broker, accept_losses):
             found.insert(0, refused)
-    if isinstance(broker, SubscriptionChecker) and consumer.topics:
-        found += await broker.check_subscription(consumer.group, consumer.topics, repair=False)
+    if consumer.topics:
+        check = with_defaults(broker).check_subscription
+        found += await check(consumer.group, consumer.topics, repair=False)
     for one in found:
         yield replace(from_driver(f"consumer {consumer.name}", one), consumer=consumer.name)
 

@@ -14,6 +14,7 @@ from collections.abc import Iterable, Mapping
 from contextlib import aclosing
 from dataclasses import dataclass, field
 from datetime import datetime, timedelta
+from typing import TYPE_CHECKING, cast
 
 from postroom._internal.redact import redacted
 from postroom._internal.store_clock import StoreClock
@@ -31,9 +32,11 @@ from postroom.store.external import (
     STALL,
     VERIFIED_ONLY,
     Replicating,
-    Scannable,
     Unverified,
 )
+
+if TYPE_CHECKING:
+    from postroom.brokers.kafka import KafkaBroker
 
 _CLOCK_SKEW = timedelta(minutes=5)
 """How far the clock that stamps the records may be behind the database's."""
@@ -136,13 +139,13 @@ class Verifier:
                 comparison.add_unknown(rows, reason, fix)
         return comparison
 
-    def _kafka(self) -> Scannable:
-        if not isinstance(self._broker, Scannable):
+    def _kafka(self) -> KafkaBroker:
+        if self._broker is None or self._broker.name != "kafka":
             raise RefusedForNow("the broker configured for this database is not Kafka")
-        return self._broker
+        return cast("KafkaBroker", self._broker)
 
     async def _scan(
-        self, store: Replicating, broker: Scannable, rows: Unverified, *, read_only: bool
+        self, store: Replicating, broker: KafkaBroker, rows: Unverified, *, read_only: bool
     ) -> list[int]:
         """Mark the rows that Kafka has, or if read-only, return their seqs."""
         unmarked: list[int] = []

@@ -4,7 +4,7 @@ from collections.abc import AsyncIterator, Collection, Iterable, Sequence
 from dataclasses import dataclass, replace
 from itertools import zip_longest
 
-from postroom.broker import APPLY, Broker, RouteInspector, TopologyInspector, TopologyPart
+from postroom.broker import APPLY, Broker, HasTopology, TopologyPart, UsesExisting
 from postroom.checks.finding import CONSUMER_PATH, Finding
 from postroom.consumer import Consumer
 from postroom.message import Entry, State, declared_types
@@ -53,7 +53,7 @@ class RouteCheck:
 
     async def parts(self, name: str, broker: Broker) -> AsyncIterator[RoutePart]:
         """Yield the parts that the broker's routes publish to. Raises BrokerUnavailable."""
-        if not isinstance(broker, RouteInspector):
+        if not isinstance(broker, UsesExisting):
             return
         for route in self.routes:
             # A connector publishes an external route, with its own settings.
@@ -97,7 +97,7 @@ class RouteCheck:
         return {(name, topic) for name, topic in topics if topic not in consumed}
 
     async def _inspect(
-        self, broker: RouteInspector, route: Route, topics: _Topics
+        self, broker: UsesExisting, route: Route, topics: _Topics
     ) -> list[TopologyPart]:
         prefixes = [f"{outbox}." for outbox in self.outboxes] if route.per_outbox else [""]
         by_type: dict[str, list[tuple[str, str]]] = {}
@@ -117,7 +117,7 @@ class RouteCheck:
             inspected.add(route_part.route.name)
             if finding := _finding(route_part):
                 yield finding
-        for route in self.routes if isinstance(broker, RouteInspector) else ():
+        for route in self.routes if isinstance(broker, UsesExisting) else ():
             if route.broker == name and route.destination and route.name not in inspected:
                 yield Finding(
                     about=f"route {route.name}",
@@ -152,7 +152,7 @@ async def own_topology(
     """Yield what ordinary routes lack; beside a route with a destination, `ping` ignores that."""
     routes = [route for route in routes_in_use if route.broker == name and route.uses_broker]
     ordinary = [route.name for route in routes if not route.destination]
-    if not isinstance(broker, TopologyInspector) or len(ordinary) in {0, len(routes)}:
+    if not isinstance(broker, HasTopology) or len(ordinary) in {0, len(routes)}:
         return
     for part in await broker.inspect_topology({}):
         if part.state == "missing":

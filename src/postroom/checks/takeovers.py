@@ -18,7 +18,7 @@ from typing import NamedTuple
 
 from postroom._internal import shell
 from postroom._internal.patterns import is_pattern, matches_pattern
-from postroom.broker import Broker, Rewindable, UnlimitedRetention
+from postroom.broker import Broker, with_defaults
 from postroom.checks.finding import Finding
 from postroom.consumer import Consumer
 from postroom.consumer.type_history import type_histories
@@ -357,7 +357,7 @@ def _gets_history(consumer: Consumer, broker: Broker | None) -> bool:
     source = consumer.source
     if broker is None or broker.features.retention_is_ttl or source.group is not None:
         return False  # a retirement leaves the group that a `Source` names
-    return isinstance(broker, Rewindable | UnlimitedRetention) and source.start != "latest"
+    return with_defaults(broker).retains_messages and source.start != "latest"
 
 
 async def takeover_warnings(

@@ -1,14 +1,20 @@
-"""Checks of a third party's broker driver, which may lack any optional protocol.
+"""Checks of a third party's broker driver, which may lack any optional part.
 
 Each built-in driver reports missing resources in its own way, and its page states its limits.
 """
 
 from collections.abc import AsyncIterator, Sequence
 
-from postroom.broker import BacklogReader, Broker, Keeper, LagReader, Rewindable, TopologyInspector
+from postroom.broker import (
+    Broker,
+    HasBacklog,
+    HasDeadLetters,
+    HasTopology,
+    overrides,
+    with_defaults,
+)
 from postroom.checks.finding import CONSUMER_PATH, Finding
 from postroom.consumer import Consumer
-from postroom.diagnostics import Diagnosable, SubscriptionChecker
 from postroom.errors import SettingsError
 
 
@@ -16,20 +22,20 @@ def unchecked(name: str, broker: Broker, consumers: Sequence[Consumer]) -> Findi
     """Return a note with the checks that the driver does not support."""
     if _is_built_in(broker):
         return None
-    settings = "its server's settings"
-    if isinstance(broker, SubscriptionChecker):
+    driver, settings = with_defaults(broker), "its server's settings"
+    if overrides(driver, "check_subscription"):
         settings += " other than those of subscriptions"
     supported = {
-        "whether its topics and queues exist": isinstance(broker, TopologyInspector),
-        "its backlog": isinstance(broker, Keeper | BacklogReader | LagReader),
-        "its dead letters": isinstance(broker, Keeper) or not broker.features.dead_letters,
-        "whether it keeps messages longer than the inbox": isinstance(broker, Rewindable),
-        settings: isinstance(broker, Diagnosable),
+        "whether its topics and queues exist": isinstance(broker, HasTopology),
+        "its backlog": isinstance(broker, HasBacklog),
+        "its dead letters": isinstance(broker, HasDeadLetters) or not broker.features.dead_letters,
+        "whether it keeps messages longer than the inbox": overrides(driver, "kept_for"),
+        settings: overrides(driver, "diagnose"),
     }
     problems = []
     if checks := [check for check, is_supported in supported.items() if not is_supported]:
         problems.append(f"the driver {broker.name} offers no check of {', '.join(checks)}")
-    if not consumers and isinstance(broker, TopologyInspector):
+    if not consumers and isinstance(broker, HasTopology):
         problems.append("no consumer was named, so no consumer's resources were checked")
     if not problems:
         return None
@@ -45,7 +51,7 @@ async def missing_resources(
     name: str, broker: Broker, consumers: Sequence[Consumer]
 ) -> AsyncIterator[Finding]:
     """Warn of the parts of the topology that do not exist; `subscribe` may create them."""
-    if _is_built_in(broker) or not isinstance(broker, TopologyInspector):
+    if _is_built_in(broker) or not isinstance(broker, HasTopology):
         return
     groups = {consumer.group: consumer.topics for consumer in consumers if consumer.topics}
     try:

@@ -27,6 +27,7 @@ from tempfile import TemporaryDirectory
 
 from postroom._internal.logs import get_logger
 from postroom._internal.tasks import task_group, unless_stopped, wait_at_most
+from postroom.broker import with_defaults
 from postroom.cli.exit_codes import CommandFailed, Exit, InvalidUsage
 from postroom.cli.worker_process import Launcher, Process, WorkerProcess
 from postroom.consumer import Consumer
@@ -236,7 +237,7 @@ def require_shareable(host: AnyApp, consumers: Sequence[AnyConsumer], *, unorder
         introduce_consumer(sample, host.brokers.get(sample.broker or ""))
     for sample in samples:
         broker = host.brokers.get(sample.broker or "")
-        if option := getattr(broker, "_process_identity", None):
+        if option := with_defaults(broker).process_identity:
             raise InvalidUsage(
                 f"workers with the same {option} would remove each other from their group",
                 fix="remove it, or leave out --workers and give each process its own value",

@@ -4,8 +4,7 @@ import asyncio
 from collections.abc import Collection, Mapping, Sequence
 from contextlib import AsyncExitStack, suppress
 
-from postroom.broker import APPLY, Broker, Builder, Keeper
-from postroom.brokers.partitions import Move
+from postroom.broker import APPLY, Broker, HasDeadLetters, HasTopology, Move
 from postroom.checks.routes import unsent_rows
 from postroom.checks.takeovers import takeover_warnings
 from postroom.cli.exit_codes import InvalidUsage
@@ -33,7 +32,9 @@ async def require_stopped(
         raise InvalidUsage(reason, fix=_FIX)
     # Only the members of a partitioned group are counted reliably.
     partitioned = {move.group: move for move in moves if move.found is not None}
-    for queue in await broker.queues() if partitioned and isinstance(broker, Keeper) else ():
+    for queue in (
+        await broker.queues() if partitioned and isinstance(broker, HasDeadLetters) else ()
+    ):
         if queue.consumers and queue.group in partitioned:
             reason = (
                 f"cannot move {partitioned[queue.group]} while consumers are running "
@@ -44,7 +45,10 @@ async def require_stopped(
 
 
 async def require_no_retries(
-    settings: Settings, broker_name: str, broker: Builder, groups: Mapping[str, Sequence[str]]
+    settings: Settings,
+    broker_name: str,
+    broker: HasTopology,
+    groups: Mapping[str, Sequence[str]],
 ) -> None:
     """Raise CommandFailed if a relay retries messages of a topic that still needs subscriptions.
 

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING
 
 from postroom._derived_ids import DerivedIds
 from postroom._internal.patterns import is_pattern, matches_pattern
-from postroom.broker import OrderOptional, SourceReader, TopicsIntroduced
+from postroom.broker import UsesExisting, with_defaults
 from postroom.consumer.options import ConsumerOptions
 from postroom.message import Limits, Message
 from postroom.route import Routes, reaches_twice
@@ -83,12 +83,11 @@ def subscribes_to(consumer: ConsumerOptions, topic: str) -> bool:
 
 def introduce_consumer(consumer: ConsumerOptions, broker: object) -> None:
     """Tell the broker what the consumer reads, before any other call about its group."""
-    if isinstance(broker, SourceReader):
+    if isinstance(broker, UsesExisting):
         broker.set_source(consumer.group, consumer.source, broker_retries=consumer.mode == "broker")
-    if isinstance(broker, OrderOptional):
-        broker.set_ordered(consumer.group, ordered=consumer.ordered)
-    if isinstance(broker, TopicsIntroduced):
-        broker.know_topics(consumer.topics, group=consumer.group)
+    driver = with_defaults(broker)
+    driver.set_ordered(consumer.group, ordered=consumer.ordered)
+    driver.know_topics(consumer.topics, group=consumer.group)
 
 
 def failure_policy(consumer: ConsumerOptions) -> FailurePolicy:

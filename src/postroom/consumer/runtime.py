@@ -7,7 +7,7 @@ from dataclasses import replace
 from postroom import events
 from postroom._internal.tasks import cancel_until_done, task_group
 from postroom._long_attempts import running_handlers
-from postroom.broker import Delivery, GapReporter, Subscriber
+from postroom.broker import Delivery, Subscriber, with_defaults
 from postroom.consumer.attempts.admission import Admission
 from postroom.consumer.attempts.shared import SharedParts
 from postroom.consumer.derived import broker_copy_check
@@ -177,9 +177,8 @@ class Runtime:
         await StoredMessages(self._parts, self._catch_up, self._reidentification).run(self._stop)
 
     async def _run_subscription(self, broker: Subscriber) -> None:
-        if isinstance(broker, GapReporter):
-            recorder = GapRecorder(self._options, self._parts.observers)
-            broker.report_gaps(self._options.group, recorder.record)
+        recorder = GapRecorder(self._options, self._parts.observers)
+        with_defaults(broker).report_gaps(self._options.group, recorder.record)
         subscription = Subscription(
             self._parts, self._processor, self._identify, acks=self._acks, catch_up=self._catch_up
         )

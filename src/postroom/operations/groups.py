@@ -6,7 +6,7 @@ from dataclasses import replace
 from postroom._internal.patterns import matches_pattern
 from postroom.app import Postroom
 from postroom.app.wiring import resources_of
-from postroom.broker import Destination, DestinationWriter, QueueStatus, Source
+from postroom.broker import Destination, QueueStatus, Source, UsesExisting
 from postroom.chain import DESTINATION
 from postroom.consumer import Consumer
 from postroom.consumer.derived import subscribes_to
@@ -93,7 +93,7 @@ def receives(postroom: Postroom, consumer: Consumer, route: Route | None, messag
     if broker_name != consumer.broker:
         return False
     broker = postroom.brokers.get(broker_name)
-    if route is not None and route.destination and isinstance(broker, DestinationWriter):
+    if route is not None and route.destination and isinstance(broker, UsesExisting):
         is_read = reads_destination(consumer, route.destination, message, broker.name)
         if is_read is not None:
             return is_read

@@ -5,25 +5,25 @@ only that the exchange or stream exists. Reading a RabbitMQ dead letter takes it
 puts it back, so the console shows only a count until an operator asks for the messages.
 """
 
-from postroom.broker import Broker, Keeper, PassivePing
+from postroom.broker import Broker, with_defaults
 from postroom.drivers import file_of
 from postroom.operations.notices import Notice, broker_title, counted
 
 
-def can_browse(broker: Broker | Keeper) -> bool:
+def can_browse(broker: Broker) -> bool:
     """Return whether `dead_letters` is known to change nothing."""
-    return isinstance(broker, Broker) and broker.features.browses_dead_letters
+    return broker.features.browses_dead_letters
 
 
 def can_ping(broker: Broker) -> bool:
     """Return whether a passive `ping` tests this broker."""
-    return isinstance(broker, PassivePing) or broker.features.read_only_ping
+    return with_defaults(broker).has_passive_ping or broker.features.read_only_ping
 
 
 async def ping(broker: Broker, *, probe: bool, passive: bool) -> None:
     """Ping the broker as far as allowed; a broker in a file tests itself by writing."""
-    if passive and isinstance(broker, PassivePing):
-        await broker.ping_passively()
+    if passive and (driver := with_defaults(broker)).has_passive_ping:
+        await driver.ping_passively()
     elif broker.features.read_only_ping or probe or not (passive or file_of(broker)):
         await broker.ping()
 

@@ -8,7 +8,7 @@ from typing import Literal
 
 from postroom._internal.patterns import check_globs, matches_glob
 from postroom.app.wiring import resources_of
-from postroom.broker import Keeper, Sample, Sampler, Source
+from postroom.broker import HasDeadLetters, Sample, Source, UsesExisting, with_defaults
 from postroom.checks.takeovers import takeover_warnings
 from postroom.consumer import Consumer
 from postroom.consumer.derived import is_local
@@ -236,7 +236,8 @@ class Rehearser:
     def _has_only_outbox_sample(self, consumer: Consumer) -> bool:
         if consumer.broker is None or not self._identifiers[consumer].has_rules:
             return False
-        return not isinstance(resources_of(self._sources.postroom).broker_for(consumer), Sampler)
+        broker = resources_of(self._sources.postroom).broker_for(consumer)
+        return not with_defaults(broker).can_sample
 
     async def _read_rows(self, database: Database, sample: int) -> None:
         store, before = database.abilities.searchable, None
@@ -262,7 +263,7 @@ class Rehearser:
         queues = (await sources.queues(broker=name)).get(name, ())
         with_dead = {queue.group for queue in queues if queue.dead}
         for consumer in (consumer for consumer in consumers if consumer.group in with_dead):
-            if isinstance(broker, Keeper) and (can_browse(broker) or not sources.passive):
+            if isinstance(broker, HasDeadLetters) and (can_browse(broker) or not sources.passive):
                 async for letter in BrokerSource(
                     broker, name, consumer.group, consumer.name, receiver=consumer
                 ).read():
@@ -286,7 +287,7 @@ class Rehearser:
         sources = self._sources
         broker = resources_of(sources.postroom).broker_for(consumer)
         skipped = f"the broker's messages for {consumer.name} were not sampled"
-        if not isinstance(broker, Sampler):
+        if not (isinstance(broker, UsesExisting) and broker.can_sample):
             if _has_source(consumer):
                 sources.warn("not_checked", f"{skipped}: its driver cannot")
             return

@@ -8,7 +8,7 @@ from collections.abc import AsyncIterator, Sequence
 from contextlib import suppress
 from datetime import timedelta
 
-from postroom.broker import QueueStatus
+from postroom.broker import HasBacklog, QueueStatus
 from postroom.checks.finding import Finding
 from postroom.errors import BrokerError, StoreError
 from postroom.operations.groups import consumer_of_group
@@ -24,16 +24,16 @@ async def shared_groups(
     sources: Sources, broker: str, queues: Sequence[QueueStatus], *, probe: bool
 ) -> AsyncIterator[Finding]:
     """Yield a warning for each group that has more subscribers than its database has workers."""
-    # Kafka's client can abort the process at this request, so the console must not make it.
-    count_members = getattr(sources.postroom.brokers[broker], "_count_members", None)
+    driver = sources.postroom.brokers[broker]
     for group in sorted({queue.group for queue in queues if queue.group}):
         given = sources.receiver(broker, group)
         if given is not None and (given.source.queue or given.source.group):
             continue  # its owner may run other programs on it
         with suppress(BrokerError, StoreError):  # other checks report these
             subscribers = max(queue.consumers or 0 for queue in queues if queue.group == group)
-            if probe and count_members and given is not None:
-                subscribers = max(subscribers, await count_members(group))
+            # Kafka's client can abort the process at this request, so the console must not make it.
+            if probe and given is not None and isinstance(driver, HasBacklog):
+                subscribers = max(subscribers, await driver.count_members(group))
             name = consumer_of_group(sources.postroom.name, group)
             workers = await _workers(sources, name) if subscribers else None
             if workers is not None and subscribers > len(workers):

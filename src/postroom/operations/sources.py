@@ -10,7 +10,7 @@ from postroom._internal.redact import redacted
 from postroom._internal.settings_reader import suggestion
 from postroom.app import Postroom
 from postroom.app.wiring import resources_of, runner_of
-from postroom.broker import Introduced, Keeper, QueueStatus
+from postroom.broker import HasDeadLetters, QueueStatus, with_defaults
 from postroom.checks import store as store_checks
 from postroom.checks.finding import CONSUMER_PATH
 from postroom.checks.published import Verifier
@@ -224,10 +224,10 @@ class Sources:
         Some brokers find only the groups of `consumers`, by default those of all `inboxes`.
         """
         postroom, queues = self.postroom, {}
-        if any(isinstance(driver, Introduced) for driver in postroom.brokers.values()):
+        if any(with_defaults(driver).needs_group_names for driver in postroom.brokers.values()):
             introduce(postroom, await self.inboxes() if consumers is None else consumers)
         for name in postroom.brokers if broker is None else [broker]:
-            if not isinstance(driver := postroom.brokers[name], Keeper):
+            if not isinstance(driver := postroom.brokers[name], HasDeadLetters):
                 text = f"queues and dead letters in {driver.name} are not listed; use its own tools"
                 self.note("broker_not_listed", text)
                 self.unlisted[name] = driver.name

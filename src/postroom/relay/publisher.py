@@ -6,7 +6,7 @@ The destination is a `Carrier`, usually a broker.
 import asyncio
 import time
 from collections import deque
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import replace
 from datetime import timedelta
 from functools import partial
@@ -15,14 +15,7 @@ from typing import Protocol, runtime_checkable
 from postroom._cloudevents import event_of
 from postroom._internal.clock import Clock
 from postroom._observers import Observers
-from postroom.broker import (
-    BrokerFeatures,
-    DestinationWriter,
-    FieldCarrier,
-    Pipelining,
-    Publisher,
-    check_broker_fields,
-)
+from postroom.broker import BrokerFeatures, Publisher, UsesExisting, with_defaults
 from postroom.chain import OUTBOX
 from postroom.errors import (
     BrokerError,
@@ -92,22 +85,18 @@ class BrokerCarrier:
             )
         self._labels = {} if outbox is None else {OUTBOX: outbox}
         self._prefix = f"{outbox}." if route.per_outbox else ""
-        self._broker = broker
+        self._broker = driver = with_defaults(broker)
         self.name: str = getattr(broker, "name", "")
         self._source = route.cloudevents
         pipelined = route.pipelined_keys or route.at_most_once
-        self._publish = (
-            broker.publish_pipelined
-            if pipelined and isinstance(broker, Pipelining)
-            else broker.publish
-        )
+        self.is_pipelining = pipelined and driver.pipelines_keys
+        self._publish = driver.publish_pipelined if self.is_pipelining else broker.publish
         introduce_route(route, broker)
-        if route.destination and isinstance(broker, DestinationWriter):
+        if route.destination and isinstance(broker, UsesExisting):
             self._publish = partial(broker.publish_to, route.destination, pipelined=pipelined)
-        self._checks_fields = isinstance(broker, FieldCarrier)
+        self._checks_fields = driver.checks_fields
         self._is_pipelined = pipelined
-        self.is_pipelining = pipelined and isinstance(broker, Pipelining)
-        self.expire_metadata: Callable[[], None] = getattr(broker, "_expire_metadata", lambda: None)
+        self.expire_metadata = driver.expire_metadata
 
     @property
     def stops_key(self) -> bool:
@@ -141,7 +130,7 @@ class BrokerCarrier:
                 refusals[index] = NotAttempted("an earlier message of its key was refused")
                 continue
             try:
-                check_broker_fields(self._broker, message)
+                self._broker.check_fields(message)
             except RefusedForGood as error:
                 refusals[index] = error
                 if message.key is not None and not self._is_pipelined:

@@ -149,20 +149,3 @@ class Erasable(Protocol):
         `only_by_id`, it is only what is stored under the subject's `ids` and `failure_ids`.
         """
         ...
-
-
-@runtime_checkable
-class ErasableBroker(Protocol):
-    """Optional: a broker that `erase` can change; the underscores keep this out of its API."""
-
-    async def _key_copies(self, key: str) -> Sequence[BrokerCopy] | None:
-        """Return the key's copies, newest first; None if the broker has no data on this machine."""
-        ...
-
-    async def _erase_copies(self, copies: Sequence[BrokerCopy]) -> int:
-        """Delete them in one transaction, except any that was queued since; return how many."""
-        ...
-
-    async def _erase_mentions(self, subject: Subject, *, dry_run: bool) -> int:
-        """Replace the key in the errors of other keys' messages; return how many have it."""
-        ...

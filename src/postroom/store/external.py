@@ -5,7 +5,7 @@ database passes only them to the connector.
 """
 
 import re
-from collections.abc import AsyncGenerator, Collection, Sequence
+from collections.abc import Collection, Sequence
 from dataclasses import dataclass
 from datetime import datetime, timedelta
 from typing import NamedTuple, Protocol, runtime_checkable
@@ -94,22 +94,6 @@ class Unverified:
     last_seq: int
     oldest_at: datetime
     newest_at: datetime
-
-
-@runtime_checkable
-class Scannable(Protocol):
-    """Optional: a broker that can list what a connector has published."""
-
-    def scan(self, topic: str, *, since: datetime) -> AsyncGenerator[Sequence[Published]]:
-        """Yield the topic's records from that time to its current end.
-
-        Raises RefusedForNow if the topic is missing or forbidden, or another BrokerError.
-        """
-        ...
-
-    async def cause_of_deletion(self, topic: str, *, written_at: datetime) -> str | None:
-        """Name the setting that may have deleted a record of that time. Raises BrokerError."""
-        ...
 
 
 @runtime_checkable

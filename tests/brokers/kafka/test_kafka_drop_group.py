@@ -2,7 +2,7 @@
 
 import pytest
 
-from postroom.broker import Keeper, Source
+from postroom.broker import HasDeadLetters, Source
 from postroom.errors import InvalidOperation
 from tests.brokers.kafka.fixtures import committed, everything, make_topic, message, outcome, put
 from tests.support.waiting import until
@@ -43,7 +43,7 @@ async def test_a_group_is_deleted_with_its_dead_letters_but_not_its_topic(broker
     assert await broker.backlog({"billing": []}) == []
     assert len(everything(log.servers, topic)) == 3
     assert await broker.drop_group("billing") == 0
-    assert not isinstance(broker, Keeper)
+    assert not isinstance(broker, HasDeadLetters)
 
 
 @pytest.mark.usefixtures("topic")

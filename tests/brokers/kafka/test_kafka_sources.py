@@ -86,7 +86,7 @@ async def test_latest_applies_once_even_if_the_first_start_never_joins(
 ):
     send(log, topic, {0: [1, 2]})
     first = await reader("latest")
-    assert await first.lag({"billing": [topic]}) == {"billing": 0}
+    assert await first.unfinished([topic], group="billing") == (0, None)
     with monkeypatch.context() as patch:
         patch.setattr("postroom.brokers.kafka.poller.Consumer", None)
         with pytest.raises(BrokerUnavailable):
@@ -414,7 +414,7 @@ async def test_a_takeover_skips_nothing_if_the_last_handled_record_is_gone(
     [deletion] = admin.delete_records([TopicPartition(topic, 0, 1)]).values()
     deletion.result(30)
 
-    assert await (await reader("latest")).lag({"billing": [topic]}) == {"billing": 1}
+    assert await (await reader("latest")).unfinished([topic], group="billing") == (1, None)
 
 
 @pytest.mark.parametrize(("finished", "is_reported"), [(0, False), (1, True)])

@@ -4,7 +4,7 @@ from datetime import timedelta
 
 import pytest
 
-from postroom.brokers.partitions import Move
+from postroom.broker import Move
 from postroom.brokers.servicebus import layouts
 from postroom.drivers import open_broker
 from postroom.errors import BrokerUnavailable, RefusedForNow, SettingsError

@@ -12,7 +12,7 @@ from typing import Any
 import pytest
 import pytest_asyncio
 
-from postroom.broker import Broker, Keeper, QueueStatus
+from postroom.broker import Broker, HasDeadLetters, QueueStatus
 from postroom.brokers.memory import MemoryBroker
 from postroom.brokers.sqlite import EmbeddedBroker
 from postroom.message import Message
@@ -152,7 +152,7 @@ async def test_what_expired_becomes_a_dead_letter(broker: Kept, clock: ManualClo
 
 
 async def test_people_see_every_queue(broker: Kept, clock: ManualClock) -> None:
-    assert isinstance(broker, Keeper)
+    assert isinstance(broker, HasDeadLetters)
     async with broker.subscribe(["orders", "idle"], group="billing", prefetch=1) as box:
         published_at = clock.now()
         await publish(broker, *(message(name, key="k") for name in "abcd"), message("e"))

@@ -10,7 +10,7 @@ from pathlib import Path
 from typing import Any
 from uuid import uuid4
 
-from postroom.broker import Broker, Builder, Keeper
+from postroom.broker import Broker, HasDeadLetters, HasTopology
 from postroom.drivers import open_broker
 from postroom.message import Message
 from tests.brokers.kafka.fixtures import offsets
@@ -38,7 +38,7 @@ class Place:
         groups = GROUPS[:1] if "queues=*" in self.url else GROUPS  # an SQS queue has one group
 
         async def make(broker: Broker) -> None:
-            if isinstance(broker, Builder):
+            if isinstance(broker, HasTopology):
                 await broker.apply_topology({group: [self.topic] for group in groups})
 
         self.do(make)
@@ -56,7 +56,7 @@ class Place:
         """Return how many deliveries the group has to do."""
 
         async def count(broker: Broker) -> int:
-            assert isinstance(broker, Keeper)
+            assert isinstance(broker, HasDeadLetters)
             queues = [queue for queue in await broker.queues() if queue.group == group]
             if broker.name == "servicebus":  # tests share its namespace and the group names
                 queues = [queue for queue in queues if queue.topic == self.topic]

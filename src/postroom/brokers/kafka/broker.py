@@ -41,10 +41,13 @@ from postroom.broker import (
     Delivery,
     Destination,
     Gap,
+    HasBacklog,
+    HasTopology,
     QueueStatus,
     Sample,
     Source,
     TopologyPart,
+    UsesExisting,
 )
 from postroom.brokers.client import (
     CLOSED,
@@ -91,7 +94,7 @@ _READER_GROUP = "postroom-verify"
 """The client needs a group name even to read without joining one."""
 
 
-class KafkaBroker:
+class KafkaBroker(HasTopology, HasBacklog, UsesExisting):
     """Kafka broker: groups are consumer groups, and a key's messages go to one partition.
 
     Topics are created only on request: by `postroom topology --apply`, `apply_topology` or the
@@ -181,15 +184,14 @@ class KafkaBroker:
         self._dead_letters: DeadLetterWriter | None = None
         self._subscriptions: set[Subscription] = set()
         self._gap_recorders: dict[str, Callable[[Gap], Awaitable[None]]] = {}
-        self._unchecked_gaps: UncheckedGaps = {}
+        self.unchecked_gaps: UncheckedGaps = {}
         self._declared: set[str] = set()
         """Topics that the option `declare` has created or found."""
         self._first_ids: dict[tuple[str, str], str | None] = {}
         """By group and topic: its id at the first subscription, or None if it was missing."""
-        self._process_identity = (
+        self.process_identity = (
             "group.instance.id" if self._config.get("group.instance.id") else None
         )
-        """The option that no two consuming processes may share; `--workers` refuses it."""
 
     def __repr__(self) -> str:
         """Return the servers, without credentials."""
@@ -267,7 +269,7 @@ class KafkaBroker:
                     await self._declare_topics({message.topic for message in messages})
         return await publisher.publish(messages, deadline)
 
-    def _expire_metadata(self) -> None:
+    def expire_metadata(self) -> None:
         """Read the partition counts again before the next publish; a relay calls it at a resume."""
         if self._topics is not None:
             self._topics.invalidate_all()
@@ -330,10 +332,6 @@ class KafkaBroker:
         problems += await self._check_dead_letter_topic(group)
         problems += await self._check_takeover(group, readable)
         return [problem for problem in problems if not (self._declare and problem.fix == APPLY)]
-
-    def sampling_risk(self, group: str) -> str | None:  # noqa: ARG002 - no group is joined
-        """Return None, because a sample disturbs no consumer."""
-        return None
 
     async def sample(self, topics: Sequence[str], *, group: str, limit: int) -> Sequence[Sample]:
         """Return the newest records of these topics. Raises BrokerUnavailable."""
@@ -401,17 +399,12 @@ class KafkaBroker:
         policies = await self._admin().setting("cleanup.policy", topics, self._timeout)
         return sorted(name for name, policy in policies.items() if "compact" in policy)
 
-    async def lag(self, groups: Mapping[str, Sequence[str]]) -> Mapping[str, int]:
-        """Return the records after each group's committed offsets, in the topics that exist."""
-        lags = await asyncio.gather(*(self._lag(*one) for one in groups.items()))
-        return {group: lag for group, lag in zip(groups, lags, strict=True) if lag is not None}
-
     async def backlog(self, groups: Mapping[str, Sequence[str]]) -> Sequence[QueueStatus]:
         """Return each group's lag and its age by topic, and the size of its dead-letter topic."""
         backlogs = await asyncio.gather(*(self._backlog(*group) for group in groups.items()))
         return [queue for queues in backlogs for queue in queues]
 
-    async def _count_members(self, group: str) -> int:
+    async def count_members(self, group: str) -> int:
         """Return the number of the group's members, for `doctor`. Raises BrokerUnavailable."""
         return await self._admin().count_members(self._names.group(group), self._timeout)
 
@@ -436,7 +429,7 @@ class KafkaBroker:
             await self._delete("topic", self._names.dead(group))
         return lag + (letters or 0)
 
-    def _group_id(self, group: str) -> str:
+    def group_name(self, group: str) -> str:
         """Return the name by which another consumer's `Source` could name the group."""
         return self._names.group(group)
 
@@ -457,7 +450,7 @@ class KafkaBroker:
 
     async def _delete(self, kind: Literal["group", "topic"], name: str) -> None:
         # A static member does not leave its group when it stops, so wait until it has expired.
-        patience = self._session_timeout + self._timeout if self._process_identity else 0
+        patience = self._session_timeout + self._timeout if self.process_identity else 0
         deadline = time.monotonic() + patience
         while (error := await self._admin().delete(kind, name)) is not None:
             if error.code() != KafkaError.NON_EMPTY_GROUP or time.monotonic() >= deadline:
@@ -506,12 +499,14 @@ class KafkaBroker:
         config = self._consumer_config(_READER_GROUP, prefetch=10_000)
         return config, metadata, max(to_micros(since) // 1000, 0), self._timeout
 
-    async def _lag(self, group: str, topics: Sequence[str]) -> int | None:
+    async def unfinished(self, topics: Sequence[str], *, group: str) -> tuple[int, None] | None:
+        """Count the records after the group's committed offsets, without reading any."""
         if not (partitions := await self._readable(topics)):
             return None
         config = self._consumer_config(group, prefetch=1)
         starts = await self._expected_start(group, topics)
-        return await asyncio.to_thread(read_lag, config, partitions, starts, self._timeout)
+        lag = await asyncio.to_thread(read_lag, config, partitions, starts, self._timeout)
+        return None if lag is None else (lag, None)
 
     async def _backlog(self, group: str, topics: Sequence[str]) -> Sequence[QueueStatus]:
         config, dead = self._consumer_config(group, prefetch=1), self._names.dead(group)
@@ -521,13 +516,13 @@ class KafkaBroker:
         backlog = await asyncio.to_thread(
             read_backlog, config, group, partitions, dead, starts=starts, timeout=self._timeout
         )
-        for key in [key for key in self._unchecked_gaps if key[0] == group]:
-            del self._unchecked_gaps[key]
+        for key in [key for key in self.unchecked_gaps if key[0] == group]:
+            del self.unchecked_gaps[key]
         for topic in topics or ["its topics"]:
             if topic in errors and not is_missing(errors[topic]):
-                self._unchecked_gaps[group, topic] = errors[topic].reason
+                self.unchecked_gaps[group, topic] = errors[topic].reason
             elif backlog is None:
-                self._unchecked_gaps[group, topic] = _OFFSETS_REFUSED
+                self.unchecked_gaps[group, topic] = _OFFSETS_REFUSED
         queues, deleted = backlog or ([], [])
         # A group keeps its offsets in a topic whose handler was removed.
         is_subscribed = bool(topics) or sum(queue.topic != ALL_TOPICS for queue in queues) == 1
@@ -547,7 +542,7 @@ class KafkaBroker:
         for key, offsets, metadata in deleted:
             topic = topics.get(key[0])
             if topic is None:
-                self._unchecked_gaps[group, key[0]] = errors[key[0]].reason
+                self.unchecked_gaps[group, key[0]] = errors[key[0]].reason
             elif not is_stale_commit(metadata, topic.id):
                 is_certain = is_subscribed and has_only_messages(
                     has_markers=parse_markers(metadata),

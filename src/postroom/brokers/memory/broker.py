@@ -8,7 +8,14 @@ from datetime import datetime, timedelta
 from itertools import count
 
 from postroom._internal.clock import Clock, SystemClock
-from postroom.broker import BrokerFeatures, DeadLetter, Delivery, Destination, QueueStatus
+from postroom.broker import (
+    BrokerFeatures,
+    DeadLetter,
+    Delivery,
+    Destination,
+    HasDeadLetters,
+    QueueStatus,
+)
 from postroom.brokers.client import check_positive, oldest_first, selection
 from postroom.brokers.mapping import too_large
 from postroom.brokers.memory.group import Group, Pending
@@ -18,7 +25,7 @@ from postroom.errors import BrokerError, BrokerUnavailable
 from postroom.message import Message
 
 
-class MemoryBroker:
+class MemoryBroker(HasDeadLetters):
     """An in-memory implementation of the broker contract, for application tests.
 
     Every confirmed message stays in `published` and also reaches groups that subscribe later.

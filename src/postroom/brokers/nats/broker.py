@@ -27,10 +27,14 @@ from postroom.broker import (
     Delivery,
     Destination,
     Gap,
+    HasDeadLetters,
+    HasTopology,
+    Move,
     QueueStatus,
     Sample,
     Source,
     TopologyPart,
+    UsesExisting,
 )
 from postroom.brokers.client import (
     CLOSED,
@@ -59,7 +63,7 @@ from postroom.brokers.nats.subscription import NatsDelivery, Subscription, requi
 from postroom.brokers.nats.topology import Groups, Names, TopologyOptions, check_stream_name
 from postroom.brokers.nats.url import parse
 from postroom.brokers.partitioned import PartitionedSubscription
-from postroom.brokers.partitions import LAYOUT_MAX_AGE, Move, check_partitions
+from postroom.brokers.partitions import LAYOUT_MAX_AGE, check_partitions
 from postroom.brokers.sources import StreamSources
 from postroom.brokers.tls import Tls
 from postroom.diagnostics import Problem
@@ -82,7 +86,7 @@ _SHORTEST_LEASE = 1.0
 _AnySubscription = Subscription | PartitionedSubscription[NatsDelivery]
 
 
-class NatsBroker:
+class NatsBroker(HasTopology, HasDeadLetters, UsesExisting):
     """NATS broker: topics are subjects of one stream, and groups are its durable pull consumers.
 
     Streams and consumers are created only on request: by `postroom topology --apply`,
@@ -173,7 +177,7 @@ class NatsBroker:
         self._sources = StreamSources()
         self._ordered: dict[str, bool] = {}
         self._gap_recorders: dict[str, Callable[[Gap], Awaitable[None]]] = {}
-        self._unchecked_gaps: UncheckedGaps = {}
+        self.unchecked_gaps: UncheckedGaps = {}
         self._publishes = False
         self._has_destinations = False
         self._named_stream = lru_cache(maxsize=1024)(NamedStream)
@@ -389,10 +393,6 @@ class NatsBroker:
         """Note that Postroom's own stream is needed, if these topics are published."""
         self._publishes |= group is None and any(topics)
 
-    def sampling_risk(self, group: str) -> str | None:  # noqa: ARG002 - the same for all
-        """Return None, because a sample is read without a consumer."""
-        return None
-
     async def sample(self, topics: Sequence[str], *, group: str, limit: int) -> Sequence[Sample]:
         """Return the newest messages of the subjects that the group receives."""
         api = await self._consuming().api()
@@ -558,7 +558,7 @@ class NatsBroker:
                     api, [foreign.names], foreign.group, [consumer], unchecked
                 )
                 queues.append(replace(queue, gaps=gaps))
-        self._unchecked_gaps = unchecked
+        self.unchecked_gaps = unchecked
         return queues
 
     async def dead_letters(

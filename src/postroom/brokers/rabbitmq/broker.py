@@ -12,10 +12,14 @@ from postroom.broker import (
     DeadLetter,
     Delivery,
     Destination,
+    HasDeadLetters,
+    HasTopology,
+    Move,
     QueueStatus,
     Sample,
     Source,
     TopologyPart,
+    UsesExisting,
 )
 from postroom.brokers.client import (
     CLOSED,
@@ -28,7 +32,7 @@ from postroom.brokers.client import (
     respond_by,
     respond_within,
 )
-from postroom.brokers.partitions import Move, check_partitions
+from postroom.brokers.partitions import check_partitions
 from postroom.brokers.rabbitmq import admin, frames, sampling
 from postroom.brokers.rabbitmq.bindings import Bindings
 from postroom.brokers.rabbitmq.client import (
@@ -74,7 +78,7 @@ from postroom.errors import (
 from postroom.message import Message
 
 
-class RabbitmqBroker:
+class RabbitmqBroker(HasTopology, HasDeadLetters, UsesExisting):
     """RabbitMQ broker: topics are routing keys of one exchange, and groups are queues bound to it.
 
     Topology is created only on request: by `postroom topology --apply`, `apply_topology` or the
@@ -497,7 +501,7 @@ class RabbitmqBroker:
         await self._bindings.unmark(group, topics)
         return await self._admin.drop(group, topics)
 
-    async def _count_members(self, group: str) -> int:
+    async def count_members(self, group: str) -> int:
         """Return the group's subscribers, for `doctor`; AMQP counts only the active one."""
         if self._management is None:
             return 0

@@ -20,10 +20,14 @@ from postroom.broker import (
     Delivery,
     Destination,
     Gap,
+    HasDeadLetters,
+    HasTopology,
+    Move,
     QueueStatus,
     Sample,
     Source,
     TopologyPart,
+    UsesExisting,
 )
 from postroom.brokers.client import (
     CLOSED,
@@ -37,7 +41,7 @@ from postroom.brokers.client import (
 )
 from postroom.brokers.destinations import topics_by_name
 from postroom.brokers.partitioned import PartitionedSubscription
-from postroom.brokers.partitions import MOVE, Move, check_partitions, mismatch
+from postroom.brokers.partitions import MOVE, check_partitions, mismatch
 from postroom.brokers.redis import foreign, handover, sending, topology
 from postroom.brokers.redis.admin import Admin
 from postroom.brokers.redis.client import Client, Options
@@ -63,7 +67,7 @@ from postroom.message import Message
 _AnySubscription = Subscription | PartitionedSubscription[RedisDelivery]
 
 
-class RedisBroker:
+class RedisBroker(HasTopology, HasDeadLetters, UsesExisting):
     """A broker on Redis or Valkey: topics are streams, and groups are consumer groups.
 
     Streams and groups are created on request: by `postroom topology --apply`, `apply_topology`, or
@@ -161,7 +165,7 @@ class RedisBroker:
         self._sources = StreamSources()
         self._ordered: dict[str, bool] = {}
         self._gap_recorders: dict[str, Callable[[Gap], Awaitable[None]]] = {}
-        self._unchecked_gaps: UncheckedGaps = {}
+        self.unchecked_gaps: UncheckedGaps = {}
 
     def __repr__(self) -> str:
         """Return the server and key prefix, without credentials."""
@@ -293,10 +297,6 @@ class RedisBroker:
     def set_ordered(self, group: str, *, ordered: bool) -> None:
         """Let all processes of a group without partitions read at once, unless `ordered`."""
         self._ordered[group] = ordered
-
-    def sampling_risk(self, group: str) -> str | None:  # noqa: ARG002 - the same for all
-        """Return None, because a sample is read outside the group."""
-        return None
 
     async def sample(self, topics: Sequence[str], *, group: str, limit: int) -> Sequence[Sample]:
         """Return the newest entries of the group's streams."""
@@ -443,7 +443,7 @@ class RedisBroker:
         queues = [queue for queue in await admin.queues() if queue.group not in foreign_groups]
         for group in foreign_groups:
             queues += await admin.foreign_queues(self._names_of(group), group)
-        self._unchecked_gaps = admin.unchecked_gaps
+        self.unchecked_gaps = admin.unchecked_gaps
         return queues
 
     async def dead_letters(

@@ -14,9 +14,13 @@ from postroom.broker import (
     DeadLetter,
     Delivery,
     Destination,
+    HasDeadLetters,
+    HasTopology,
+    Move,
     QueueStatus,
     Sample,
     TopologyPart,
+    UsesExisting,
 )
 from postroom.broker import Source as ConsumerSource
 from postroom.brokers.client import (
@@ -30,7 +34,6 @@ from postroom.brokers.client import (
 )
 from postroom.brokers.destinations import example_name, missing_destination, topics_by_name
 from postroom.brokers.mapping import too_large
-from postroom.brokers.partitions import Move
 from postroom.brokers.servicebus import dead_letters
 from postroom.brokers.servicebus.catalog import Catalog, Known
 from postroom.brokers.servicebus.client import Namespace, Options
@@ -72,7 +75,7 @@ from postroom.message import Message
 _SHORTEST_WINDOW = timedelta(seconds=20)
 
 
-class ServiceBusBroker:
+class ServiceBusBroker(HasTopology, HasDeadLetters, UsesExisting):
     """Azure Service Bus broker: topics are topics or queues, groups are subscriptions.
 
     Entities are created only on request: by `postroom topology --apply`, `apply_topology` or the

@@ -8,8 +8,8 @@ from typing import Any
 
 from postroom._internal.clock import check_span, span
 from postroom._internal.tasks import for_each
-from postroom.broker import TopologyPart
-from postroom.brokers.partitions import Move, check_partitions, unfinished
+from postroom.broker import Move, TopologyPart
+from postroom.brokers.partitions import check_partitions, unfinished
 from postroom.brokers.servicebus.management import BASIC, Entity, Management
 from postroom.brokers.servicebus.mapping import GROUP
 from postroom.brokers.servicebus.names import ASK_OWNER, Names, Source

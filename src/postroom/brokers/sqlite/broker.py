@@ -14,7 +14,14 @@ from uuid import uuid4
 
 from postroom._internal.clock import LONGEST_TIMEOUT, Clock, SystemClock, check_span, to_micros
 from postroom._internal.tasks import discard_error
-from postroom.broker import BrokerFeatures, DeadLetter, Delivery, Destination, QueueStatus
+from postroom.broker import (
+    BrokerFeatures,
+    DeadLetter,
+    Delivery,
+    Destination,
+    HasDeadLetters,
+    QueueStatus,
+)
 from postroom.brokers.client import check_positive
 from postroom.brokers.results import attempt_in_order
 from postroom.brokers.sqlite import admin, deliveries, erasing, publisher
@@ -39,7 +46,7 @@ _CHECKPOINT_PAUSE = 0.01
 _LARGEST_LIMIT = 500_000_000  # SQLite's own row limit is just under 1 GB
 
 
-class EmbeddedBroker:
+class EmbeddedBroker(HasDeadLetters):
     """Durable topics and consumer groups in one SQLite file, for the processes of one machine.
 
     A confirmed message is committed and synced to disk. Every group receives every message of its
@@ -220,19 +227,20 @@ class EmbeddedBroker:
         """Unsubscribe a group from all or these topics; return the number of deleted messages."""
         return await self._change(partial(admin.drop_group, group=group, topics=topics))
 
-    # `ErasableBroker`, which is internal.
-
-    async def _key_copies(self, key: str) -> Sequence[BrokerCopy] | None:
+    async def key_copies(self, key: str) -> Sequence[BrokerCopy] | None:
+        """Return the key's copies, newest first; None if the broker has no data on this machine."""
         if not await asyncio.to_thread(self.path.exists):
             return None
         return await self._read(partial(erasing.copies, key=key))
 
-    async def _erase_copies(self, copies: Sequence[BrokerCopy]) -> int:
+    async def erase_copies(self, copies: Sequence[BrokerCopy]) -> int:
+        """Delete them in one transaction, except any that was queued since; return how many."""
         count = await self._change(partial(erasing.delete, chosen=copies))
         await self._empty_log()
         return count
 
-    async def _erase_mentions(self, subject: Subject, *, dry_run: bool) -> int:
+    async def erase_mentions(self, subject: Subject, *, dry_run: bool) -> int:
+        """Replace the key in the errors of other keys' messages; return how many have it."""
         mentions = await self._read(partial(erasing.mentions, subject=subject))
         if mentions and not dry_run:
             await self._change(partial(erasing.redact, subject=subject, chosen=mentions))

@@ -15,9 +15,12 @@ from postroom.broker import (
     DeadLetter,
     Delivery,
     Destination,
+    HasDeadLetters,
+    HasTopology,
     QueueStatus,
     Sample,
     TopologyPart,
+    UsesExisting,
 )
 from postroom.broker import Source as ConsumerSource
 from postroom.brokers.client import (
@@ -65,7 +68,7 @@ _RECHECK_AFTER = 300.0
 _log = get_logger(__name__)
 
 
-class SqsBroker:
+class SqsBroker(HasTopology, HasDeadLetters, UsesExisting):
     """Amazon SQS and SNS broker: topics are SNS topics or queues, and groups are queues.
 
     Resources are created only on request: by `postroom topology --apply`, `apply_topology` or the

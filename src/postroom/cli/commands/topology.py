@@ -20,15 +20,7 @@ import typer
 
 from postroom._internal.redact import redacted
 from postroom.app import Postroom
-from postroom.broker import (
-    Broker,
-    Builder,
-    RouteInspector,
-    TopologyInspector,
-    TopologyPart,
-    TopologyPruner,
-)
-from postroom.brokers.partitions import Move, Moving
+from postroom.broker import HasTopology, Move, TopologyPart, UsesExisting
 from postroom.checks.routes import RouteCheck
 from postroom.cli.exit_codes import InvalidUsage
 from postroom.cli.loader import add_working_directory
@@ -77,7 +69,7 @@ class _BrokerTopology:
 
     name: str
     url: str
-    broker: Broker
+    broker: HasTopology
     groups: Groups
     parts: Sequence[TopologyPart]
     has_route_parts: bool = False
@@ -158,7 +150,7 @@ def topology(
             await _inspect(settings, needed, consumers, required=prune) for needed in topologies
         ]
         moves = await _apply(settings, inspected, force=force, prune=prune) if apply else []
-        if any(isinstance(needed.broker, RouteInspector) for needed in inspected):
+        if any(isinstance(needed.broker, UsesExisting) for needed in inspected):
             check = await _route_check(context, consumers, tenants.done)
             inspected = [await _inspect_routes(needed, check) for needed in inspected]
         return inspected, moves
@@ -220,13 +212,15 @@ def _topologies(
         routes = [route for route in settings.routes if route.broker == name and route.uses_broker]
         for route in routes:
             introduce_route(route, broker)
+        if not isinstance(broker, HasTopology):
+            continue
         has_own_route = any(not route.destination for route in routes)
         groups = wanted.get(name, {})
-        if routes and not has_own_route and not groups and isinstance(broker, RouteInspector):
+        if routes and not has_own_route and not groups:
             topologies.append(
                 _BrokerTopology(name, redacted(url), broker, {}, (), has_only_destinations=True)
             )
-        elif isinstance(broker, Builder):
+        else:
             try:
                 parts = broker.topology(groups)
             except ValueError as error:
@@ -249,10 +243,10 @@ async def _inspect(
 ) -> _BrokerTopology:
     """Add what exists. Unless that is `required`, a broker that fails only leaves it unknown."""
     broker = needed.broker
-    if needed.has_only_destinations or not isinstance(broker, TopologyInspector):
+    if needed.has_only_destinations:
         return needed
     topics = frozenset[str]()
-    if isinstance(broker, TopologyPruner):
+    if broker.keeps_unused_bindings:
         topics = await stored_topics(settings, needed.groups, consumers)
     try:
         async with asyncio.timeout(None if required else _INSPECTION_SECONDS):
@@ -325,7 +319,7 @@ async def _apply(
 ) -> list[Move]:
     """Apply the topologies; return the moves that this made."""
     for needed in topologies:
-        if not force and isinstance(needed.broker, Builder):
+        if not force:
             await require_no_retries(settings, needed.name, needed.broker, needed.groups)
     made: list[Move] = []
     for needed in topologies:
@@ -333,7 +327,7 @@ async def _apply(
         await broker.open()
         try:
             made += await _apply_open(settings, needed, force=force)
-            if prune and needed.unused and isinstance(broker, TopologyPruner):
+            if prune and needed.unused:
                 await broker.remove_unused(needed.groups, other_topics=needed.stored_topics)
         finally:
             await broker.close()
@@ -343,17 +337,16 @@ async def _apply(
 async def _apply_open(
     settings: Settings, needed: _BrokerTopology, *, force: bool
 ) -> Sequence[Move]:
+    broker = needed.broker
     if needed.has_only_destinations:
         return ()
-    broker = needed.broker
-    moves = await broker.moves(needed.groups) if isinstance(broker, Moving) else ()
+    moves = await broker.moves(needed.groups)
     if moves and not force:
         await require_stopped(settings, needed.name, broker, moves)
     try:
-        if isinstance(broker, Builder):
-            await broker.apply_topology(needed.groups)
-            if needed.has_route_parts:
-                await broker.apply_topology({})
+        await broker.apply_topology(needed.groups)
+        if needed.has_route_parts:
+            await broker.apply_topology({})
     except SettingsError as error:
         if not moves:
             raise
@@ -393,7 +386,7 @@ def _state(needed: _BrokerTopology, part: TopologyPart, *, applied: bool, pruned
     """Return the state of a part after this run."""
     if part.state == "missing" and applied and not part.foreign:
         return "created"
-    if part.state == "unused" and pruned and isinstance(needed.broker, TopologyPruner):
+    if part.state == "unused" and pruned and needed.broker.keeps_unused_bindings:
         return "removed"
     return part.state
 
@@ -465,6 +458,6 @@ def _summary(needed: _BrokerTopology, *, applied: bool, pruned: bool) -> Iterabl
         yield "all resources exist"
     if not applied and any(part.state != "found" and not part.foreign for part in needed.parts):
         yield "--apply creates what is missing"
-    if isinstance(needed.broker, TopologyPruner) and (pruned or needed.unused):
+    if needed.broker.keeps_unused_bindings and (pruned or needed.unused):
         bindings = counted(len(needed.unused), "unused binding")
         yield f"removed {bindings}" if pruned else f"--prune removes {bindings}"

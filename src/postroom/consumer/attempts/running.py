@@ -16,6 +16,7 @@ from weakref import WeakSet
 
 from postroom._internal.clock import aligned
 from postroom._long_attempts import LONG, RunningHandler
+from postroom.broker import SubscriptionFacts
 from postroom.connections.idle import IDLE_SECONDS, handler_pools
 from postroom.consumer.attempts.pausing import PausingMessages
 from postroom.consumer.attempts.request import Attempt
@@ -75,7 +76,7 @@ class RunningAttempts:
     @property
     def is_standing_by(self) -> bool:
         """Whether the subscription waits for another consumer to leave an existing queue."""
-        return getattr(self.deliveries, "is_standing_by", False)
+        return SubscriptionFacts(self.deliveries).is_standing_by
 
     def begin(self, attempt: Attempt) -> None:
         """Add the attempt; `end` must follow."""

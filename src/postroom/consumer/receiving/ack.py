@@ -7,6 +7,7 @@ from contextlib import contextmanager
 from postroom import events
 from postroom._observers import Observers
 from postroom.broker import Delivery
+from postroom.consumer.receiving.identity import facts_of
 from postroom.errors import BrokerUnavailable, DeliveryLost, PostroomError
 from postroom.message import Message
 
@@ -75,7 +76,7 @@ class Acknowledger:
 
     async def ack_all(self, deliveries: Sequence[Delivery]) -> None:
         """Acknowledge the deliveries; concurrently, unless `ack` never waits for the broker."""
-        if getattr(deliveries[0], "acks_locally", False):
+        if facts_of(deliveries[0]).acks_locally:
             acknowledged = [
                 delivery.message
                 for delivery in deliveries

@@ -6,7 +6,7 @@ from contextlib import contextmanager, suppress
 from datetime import datetime, timedelta
 from typing import NamedTuple
 
-from postroom.broker import ALL_TOPICS, Delivery, Keeper, LagReader
+from postroom.broker import Delivery, HasBacklog
 from postroom.consumer.options import ConsumerOptions
 from postroom.errors import PostroomError
 from postroom.message import Message
@@ -65,24 +65,12 @@ class _Position:
 
     async def _backlog(self) -> tuple[int, datetime | None]:
         """Return the group's unfinished messages, and the publish time of the oldest if known."""
-        group = self._options.group
-        topics = self._options.topics
-        with suppress(PostroomError, TimeoutError):  # the consumer may lack the permission
-            async with asyncio.timeout(_QUERY_TIMEOUT):
-                if isinstance(self._broker, Keeper):
-                    queues = [
-                        queue
-                        for queue in await self._broker.queues()
-                        if queue.group == group and queue.topic in (ALL_TOPICS, *topics)
-                    ]
-                    if queues:
-                        times = (queue.oldest_at for queue in queues if queue.oldest_at)
-                        backlog = sum(queue.ready + queue.out for queue in queues)
-                        return backlog, min(times, default=None)
-                elif isinstance(self._broker, LagReader):
-                    lag = await self._broker.lag({group: topics})
-                    if group in lag:
-                        return lag[group], None
+        broker, options = self._broker, self._options
+        if isinstance(broker, HasBacklog):
+            with suppress(PostroomError, TimeoutError):  # the consumer may lack the permission
+                async with asyncio.timeout(_QUERY_TIMEOUT):
+                    if unfinished := await broker.unfinished(options.topics, group=options.group):
+                        return unfinished
         # Nothing is known of the broker's backlog, so it counts as large while work is pending.
         return (_SMALL_BACKLOG if self.pending() else 0), None
 

@@ -9,13 +9,13 @@ from postroom._gap_log import accepted_losses, is_accepted
 from postroom._internal.cache import BoundedCache
 from postroom._internal.patterns import is_misspelled_pattern, is_pattern, matches_pattern
 from postroom._observers import Observers
-from postroom.broker import Compacting, ExpiringPositions, SourceReader, Subscriber
+from postroom.broker import Subscriber, UsesExisting, with_defaults
 from postroom.consumer.derived import subscribes_to
 from postroom.consumer.failures import warning
 from postroom.consumer.options import ConsumerOptions
 from postroom.consumer.topics import keyed_types
 from postroom.consumer.versions import IgnoreStale
-from postroom.diagnostics import Problem, SubscriptionChecker
+from postroom.diagnostics import Problem
 from postroom.errors import BrokerUnavailable, SettingsError, StoreError, StoreUnavailable
 from postroom.message import Message, declared_types
 from postroom.route import Routes
@@ -27,7 +27,7 @@ _REBIND_SECONDS = 15.0
 def unsupported_names(options: ConsumerOptions, broker: object) -> Iterator[Problem]:
     """Yield the patterns and the fields of `source` that would receive nothing on this broker."""
     source = options.source
-    if not isinstance(broker, SourceReader) and (ignored := source.other_than()):
+    if not isinstance(broker, UsesExisting) and (ignored := source.other_than()):
         yield Problem(
             problem=f"the broker {getattr(broker, 'name', '')} ignores Source({ignored[0]}=...)",
             fix="unless this is for development, set the URL of the broker that has it",
@@ -97,10 +97,10 @@ async def refusal(
 async def _compacted(
     options: ConsumerOptions, broker: object, accept_losses: Collection[str]
 ) -> Problem | None:
-    if not isinstance(broker, Compacting) or isinstance(options.versions, IgnoreStale):
+    if isinstance(options.versions, IgnoreStale):
         return None
     topics = [topic for topic in options.topics if not is_accepted(topic, accept_losses)]
-    if not (topics and (compacted := await broker.compacted(topics))):
+    if not (topics and (compacted := await with_defaults(broker).compacted(topics))):
         return None
     return Problem(
         problem=f"the broker compacts {', '.join(compacted)}: it keeps only the newest message of "
@@ -111,10 +111,10 @@ async def _compacted(
 
 
 async def _forgotten_position(options: ConsumerOptions, broker: object) -> Problem | None:
-    store = options.store
+    store, driver = options.store, with_defaults(broker)
     if options.source.start != "latest":
         return None
-    if not (isinstance(broker, ExpiringPositions) and isinstance(store, Store)):
+    if not (driver.forgets_positions and isinstance(store, Store)):
         return None
     # The inbox first: a peer that starts meanwhile stores its position before any inbox row.
     try:
@@ -125,7 +125,7 @@ async def _forgotten_position(options: ConsumerOptions, broker: object) -> Probl
         return None  # the mode `broker` works without a readable store
     if all(inbox.consumer != options.name for inbox in inboxes):
         return None
-    if not (skipped := await broker.skipped_at_start(options.topics, group=options.group)):
+    if not (skipped := await driver.skipped_at_start(options.topics, group=options.group)):
         return None
     return Problem(
         problem="it has handled messages before, but the broker has no position for its group, "
@@ -190,8 +190,8 @@ class SubscriptionChecks:
         if refused:
             raise SettingsError(f"consumer {options.name}: {refused.problem}; {refused.fix}")
         issues = list(unsupported_names(options, self._broker))
-        if isinstance(broker := self._broker, SubscriptionChecker):
-            issues += await broker.check_subscription(options.group, options.topics, repair=True)
+        broker = with_defaults(self._broker)
+        issues += await broker.check_subscription(options.group, options.topics, repair=True)
         for issue in issues:
             self._warn(issue)
         return tuple(f"{issue.problem} ({issue.fix})" for issue in issues)
@@ -201,8 +201,8 @@ class SubscriptionChecks:
 
         Raises BrokerUnavailable if one is missing.
         """
-        options, broker = self._options, self._broker
-        if not (options.source.exchanges and isinstance(broker, SubscriptionChecker)):
+        options, broker = self._options, with_defaults(self._broker)
+        if not options.source.exchanges:
             return
         check = partial(broker.check_subscription, options.group, options.topics)
         while True:

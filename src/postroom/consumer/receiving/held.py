@@ -20,16 +20,15 @@ from contextlib import suppress
 from typing import Any
 
 from postroom._internal.tasks import wait_at_most
-from postroom.broker import Delivery
+from postroom.broker import Delivery, SubscriptionFacts
 from postroom.consumer.attempts.shared import SharedParts
 from postroom.consumer.failures import warning
 from postroom.consumer.receiving.ack import Acknowledger
 from postroom.consumer.receiving.delivery import stored_event, stored_row
 from postroom.consumer.receiving.former_ids import known_by_former_id
 from postroom.consumer.receiving.identity import (
-    assumes_limit,
     delivery_count,
-    delivery_limit,
+    facts_of,
     is_revoked,
 )
 from postroom.consumer.receiving.ordering import KeyScheduler
@@ -48,27 +47,27 @@ _FIX = "end the pause, or have the queue's owner raise or remove its delivery li
 def may_return(delivery: Delivery) -> bool:
     """Return whether it has used less than half of its deliveries; if unknown, only the first."""
     count = delivery_count(delivery) or 0
-    limit = delivery_limit(delivery)
+    limit = facts_of(delivery).delivery_limit
     return count <= 1 if limit is None else count * 2 < limit
 
 
 def _is_far_from_limit(delivery: Delivery) -> bool:
     """Return whether a peer that gets it before it notices the pause may return it too."""
     count = delivery_count(delivery)
-    if count and assumes_limit(delivery):
+    if count and facts_of(delivery).assumes_limit:
         return False  # short pauses would soon use up a lower limit
-    return not count or (count + 1) * 2 < (delivery_limit(delivery) or 0)
+    return not count or (count + 1) * 2 < (facts_of(delivery).delivery_limit or 0)
 
 
 def _may_go_to_peer(delivery: Delivery) -> bool:
     """Return whether it has a delivery left, given that the limit is higher than two workers."""
     is_second = delivery_count(delivery) == _SECOND_DELIVERY
-    return may_return(delivery) or (is_second and delivery_limit(delivery) is None)
+    return may_return(delivery) or (is_second and facts_of(delivery).delivery_limit is None)
 
 
 def _doublings(delivery: Delivery) -> int:
     returns = (delivery_count(delivery) or 1) - 1
-    return returns * _USUAL_LIMIT // max(delivery_limit(delivery) or 0, _USUAL_LIMIT)
+    return returns * _USUAL_LIMIT // max(facts_of(delivery).delivery_limit or 0, _USUAL_LIMIT)
 
 
 def _has_untried_peer(peers: Sequence[Worker], held: Sequence[Delivery]) -> bool:
@@ -81,7 +80,7 @@ def _has_untried_peer(peers: Sequence[Worker], held: Sequence[Delivery]) -> bool
 def _is_at_risk(delivery: Delivery) -> bool:
     """Return whether it has used over half of its deliveries; if unknown, more than the first."""
     count = delivery_count(delivery) or 0
-    limit = delivery_limit(delivery)
+    limit = facts_of(delivery).delivery_limit
     return count > 1 if limit is None else count * 2 > limit
 
 
@@ -114,7 +113,7 @@ class HeldDeliveries:
 
     def note_subscribed(self, deliveries: object) -> bool:
         """Return whether unsubscribing at once could cost messages a delivery."""
-        is_counted: bool = getattr(deliveries, "is_counted", False)  # see `Counted`
+        is_counted = SubscriptionFacts(deliveries).is_counted
         self._unseen_until = self._now() + self._patience if is_counted else 0
         return is_counted
 
@@ -168,7 +167,7 @@ class HeldDeliveries:
             return False
         if peers:
             deliveries = self._parts.running.deliveries
-            self.takeover_seconds = getattr(deliveries, "takeover_seconds", 0)
+            self.takeover_seconds = SubscriptionFacts(deliveries).takeover_seconds
         return peers is None or bool(peers)
 
     async def until_return(self, held: Callable[[], Sequence[Delivery]], paused_at: float) -> None:

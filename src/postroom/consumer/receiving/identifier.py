@@ -7,10 +7,10 @@ the message counts as sensitive if any of the consumer's classes is.
 from collections import deque
 from collections.abc import Callable
 from dataclasses import dataclass, replace
-from typing import Protocol, cast
+from typing import cast
 
 from postroom._internal.sensitive_errors import hide_text
-from postroom.broker import Delivery, Sample, Source
+from postroom.broker import Delivery, DeliveryFacts, Sample, Source
 from postroom.codecs.blocking import decode_in_thread, outage_in
 from postroom.codecs.decoding import Body
 from postroom.codecs.envelope import flaw
@@ -53,19 +53,6 @@ class _SampledDelivery(Sample):
 
     attempt: int | None = None
     redelivered: bool = False
-
-
-class RecordDelivery(Delivery, Protocol):
-    """A delivery from Kafka, whose `message` equals what was published."""
-
-    @property
-    def as_foreign(self) -> Message | None:
-        """The message without our headers; None unless they were written for another value."""
-        ...
-
-    def with_timestamp(self, message: Message) -> Message:
-        """Return the message with the record's time among its broker fields."""
-        ...
 
 
 class Identifier:
@@ -141,26 +128,27 @@ class Identifier:
 
     def __call__(self, delivery: Delivery) -> Delivery:
         """Return the delivery with its identity, and with fields that fit in a row."""
-        is_record = hasattr(delivery, "with_timestamp")  # isinstance of a protocol is slow
-        if is_record:
-            identified = self._of_record(cast("RecordDelivery", delivery))
+        if with_timestamp := DeliveryFacts(delivery).with_timestamp:
+            identified = self._of_record(delivery, with_timestamp)
         else:
             identified = self._identify(delivery)
         if self._has_topics:
             self._rules.check_topic(identified.message)
         return identified
 
-    def _of_record(self, record: RecordDelivery) -> Delivery:
-        delivery: Delivery = record
+    def _of_record(
+        self, record: Delivery, with_timestamp: Callable[[Message], Message]
+    ) -> Delivery:
+        delivery = record
         if not self._has_source:
-            message = self._copied_headers.choose(record.message, record.as_foreign)
+            message = self._copied_headers.choose(record.message, DeliveryFacts(record).as_foreign)
             if message is not record.message:
                 delivery = IdentifiedDelivery(record, message)
         identified = self._identify(delivery)
         if not isinstance(identified, IdentifiedDelivery):
             identified = IdentifiedDelivery(identified, identified.message)
         # Last, because an `ids` function may hash the headers, and a resent record has a new time.
-        identified.message = record.with_timestamp(identified.message)
+        identified.message = with_timestamp(identified.message)
         return identified
 
     def _identify(self, delivery: Delivery) -> Delivery:

@@ -6,7 +6,7 @@ from dataclasses import asdict, dataclass, replace
 from datetime import timedelta
 
 from postroom._internal.cache import BoundedCache
-from postroom.broker import Delivery
+from postroom.broker import Delivery, DeliveryFacts
 from postroom.chain import POSITION
 from postroom.codecs.validation import (
     MAX_CONTENT_TYPE_BYTES,
@@ -67,6 +67,7 @@ class IdentifiedDelivery:
         """Whether it cannot be handled now, and may get a key after a fix."""
         self.former_id: str | None = None
         """The broker's id, under which the inbox may already have the message."""
+        self.facts: DeliveryFacts = facts_of(delivery)
         self._delivery = delivery
         self._requeued = requeued
 
@@ -98,11 +99,6 @@ class IdentifiedDelivery:
         return self._delivery.native_id
 
     @property
-    def broker_position(self) -> str:
-        """The message's position in the broker; empty if the broker reports none."""
-        return _position(self._delivery)
-
-    @property
     def has_broker_key(self) -> bool:
         """Whether the broker knows its key, and so can hold that key during a retry."""
         is_same = self.message.key == self._delivery.message.key
@@ -113,36 +109,6 @@ class IdentifiedDelivery:
         seen = self._delivery.message
         fields = seen.id, seen.type, seen.key, seen.version
         return json.dumps(asdict(OriginalFields(*fields, self.native_id, self.has_placeholder_id)))
-
-    @property
-    def is_partitioned(self) -> bool:
-        """See `Assigned`."""
-        return getattr(self._delivery, "is_partitioned", False)
-
-    @property
-    def is_revoked(self) -> bool:
-        """See `Assigned`."""
-        return is_revoked(self._delivery)
-
-    @property
-    def delivery_count(self) -> int | None:
-        """See `Counted`."""
-        return delivery_count(self._delivery)
-
-    @property
-    def delivery_limit(self) -> int | None:
-        """See `Counted`."""
-        return delivery_limit(self._delivery)
-
-    @property
-    def assumes_limit(self) -> bool:
-        """Whether `delivery_limit` is only the broker's default."""
-        return assumes_limit(self._delivery)
-
-    @property
-    def acks_locally(self) -> bool:
-        """Whether `ack` never waits for the broker."""
-        return getattr(self._delivery, "acks_locally", False)
 
     async def ack(self) -> None:
         """Acknowledge the message."""
@@ -206,24 +172,19 @@ def identity_error(delivery: Delivery) -> UnidentifiedError | None:
     return delivery.error if isinstance(delivery, IdentifiedDelivery) else None
 
 
+def facts_of(delivery: Delivery) -> DeliveryFacts:
+    """Return what the broker reports about the delivery, identified or not."""
+    return delivery.facts if isinstance(delivery, IdentifiedDelivery) else DeliveryFacts(delivery)
+
+
 def is_revoked(delivery: Delivery) -> bool:
     """Return whether the broker has given the delivery's partition to another process."""
-    return getattr(delivery, "is_revoked", False)
+    return facts_of(delivery).is_revoked
 
 
 def delivery_count(delivery: Delivery) -> int | None:
     """Return how often the broker has delivered the message; None if it has no delivery limit."""
-    return getattr(delivery, "delivery_count", None)
-
-
-def delivery_limit(delivery: Delivery) -> int | None:
-    """Return how often the broker delivers the message at most, if that is known."""
-    return getattr(delivery, "delivery_limit", None)
-
-
-def assumes_limit(delivery: Delivery) -> bool:
-    """Return whether the driver could not read the delivery limit, and reports a default."""
-    return getattr(delivery, "assumes_limit", False)
+    return facts_of(delivery).delivery_count
 
 
 def message_to_store(delivery: Delivery) -> Message:
@@ -232,13 +193,8 @@ def message_to_store(delivery: Delivery) -> Message:
     if isinstance(delivery, IdentifiedDelivery) and delivery.error is not None:
         headers = {**message.headers, UNIDENTIFIED: delivery.original_fields()}
         message = message.with_headers(headers)
-    position = _position(delivery)
+    position = facts_of(delivery).broker_position
     return message.with_headers({**message.headers, POSITION: position}) if position else message
-
-
-def _position(delivery: Delivery) -> str:
-    # See `Positioned`; an isinstance check of a protocol is slow.
-    return getattr(delivery, "broker_position", "")
 
 
 def stable_name(delivery: Delivery) -> str | None:

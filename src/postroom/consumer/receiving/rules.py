@@ -23,7 +23,12 @@ from postroom.consumer.attempts.rule_counts import RuleCounts, rule_title
 from postroom.consumer.derived import payload_limit
 from postroom.consumer.options import ConsumerOptions
 from postroom.consumer.receiving.codec_choice import body_codec, key_codecs
-from postroom.consumer.receiving.identity import INT64_LIMIT, IdentifiedDelivery, UnidentifiedError
+from postroom.consumer.receiving.identity import (
+    INT64_LIMIT,
+    IdentifiedDelivery,
+    UnidentifiedError,
+    facts_of,
+)
 from postroom.consumer.registration import (
     DEFAULT_VERSION,
     Registration,
@@ -322,7 +327,7 @@ class Rules:
 
     def check_order(self, delivery: Delivery, message: Message) -> None:
         """Warn if the broker may divide the messages of a key that it does not know."""
-        if message.key is None or not getattr(delivery, "is_partitioned", False):
+        if message.key is None or not facts_of(delivery).is_partitioned:
             return
         if self._options.versions is not None and message.version is not None:
             return

@@ -9,7 +9,7 @@ import time
 from collections.abc import Sequence
 from functools import partial
 
-from postroom.broker import Delivery
+from postroom.broker import Delivery, SubscriptionFacts
 from postroom.consumer.attempts.active import Job
 from postroom.consumer.attempts.shared import SharedParts
 from postroom.consumer.concurrency import slot_count
@@ -122,7 +122,7 @@ class StallMonitor:
             self._subscribe_again(self._normal)
 
     async def _resize_in_place(self, prefetch: int) -> bool:
-        resize = getattr(self._running.deliveries, "resize", None)  # see `Resizable`
+        resize = SubscriptionFacts(self._running.deliveries).resize
         if resize is None or not await resize(prefetch):
             return False
         self.prefetch = prefetch

@@ -8,7 +8,7 @@ from datetime import timedelta
 from postroom import events
 from postroom._internal.store_clock import REFRESH_SECONDS, StoreClock
 from postroom._internal.tasks import cancel_until_done, unless_stopped, wait_at_most
-from postroom.broker import Delivery, GroupPreparer, Subscriber
+from postroom.broker import Delivery, Subscriber, with_defaults
 from postroom.consumer.attempts.shared import SharedParts
 from postroom.consumer.derived import introduce_consumer, stalled_after
 from postroom.consumer.handler_functions import is_async
@@ -300,13 +300,8 @@ class Subscription:
     async def _wait_for_resume(self, broker: Subscriber) -> None:
         if not self._has_subscribed:
             # Without its queue and bindings, the group would miss what is published meanwhile.
-            group = self._options.group
-            topics = self._options.topics
-            if isinstance(broker, GroupPreparer):
-                await broker.prepare_group(topics, group=group)
-            else:
-                async with broker.subscribe(topics, group=group, prefetch=1):
-                    pass
+            options = self._options
+            await with_defaults(broker).prepare_group(options.topics, group=options.group)
             self._report_subscribed(())
         self._report_recovery()
         await self._operator_pause.resumed.wait()

@@ -14,7 +14,7 @@ from dataclasses import dataclass
 from datetime import datetime
 
 from postroom._internal.tasks import cancel_until_done
-from postroom.broker import ALL_TOPICS, BacklogReader, Broker, Delivery, Keeper, QueueStatus
+from postroom.broker import ALL_TOPICS, Broker, Delivery, DeliveryFacts, HasBacklog, QueueStatus
 from postroom.errors import BrokerUnavailable, DeliveryLost, InvalidOperation
 from postroom.operations.groups import queue_size
 from postroom.operations.notices import counted
@@ -31,9 +31,7 @@ _PATIENCE = 90.0
 
 async def group_queues(broker: Broker, group: str, topics: Sequence[str] = ()) -> list[QueueStatus]:
     """Return the group's queues; on Kafka, for `topics` or else for those with an offset."""
-    if isinstance(broker, Keeper):
-        return [queue for queue in await broker.queues() if queue.group == group]
-    if isinstance(broker, BacklogReader):
+    if isinstance(broker, HasBacklog):
         return list(await broker.backlog({group: topics}))
     raise InvalidOperation(f"the {broker.name} broker driver cannot list the backlog of a group")
 
@@ -119,8 +117,7 @@ class Drain:
         """Store and acknowledge the deliveries; return the rest of the backlog."""
         await self.store(batch)
         await asyncio.gather(*map(_ack, batch))
-        # See `QueueStatus.ready_by_partition`.
-        rest = backlog - Counter(getattr(delivery, "partition_index", 0) for delivery in batch)
+        rest = backlog - Counter(DeliveryFacts(delivery).partition_index for delivery in batch)
         if len(batch) == _BATCH or rest != backlog:
             self._progressed_at = time.monotonic()
         self._taken += len(batch)

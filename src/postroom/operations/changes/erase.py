@@ -27,6 +27,7 @@ from typing import Literal, cast
 
 from postroom._internal.arguments import check_arguments
 from postroom.app import Postroom
+from postroom.brokers.sqlite import EmbeddedBroker
 from postroom.consumer import Consumer
 from postroom.errors import InvalidOperation
 from postroom.message import State
@@ -39,7 +40,7 @@ from postroom.operations.running import read_workers
 from postroom.operations.selection import UNSTORABLE
 from postroom.operations.sources import Database, Sources
 from postroom.store import Query, Store, driver_of
-from postroom.store.erasing import ERASED, BrokerCopy, Erasable, ErasableBroker, KeyRow, Subject
+from postroom.store.erasing import ERASED, BrokerCopy, Erasable, KeyRow, Subject
 from postroom.store.external import VERIFIED_ONLY, Replicating
 from postroom.store.reserved_rows import PruneRecord, notes_id
 
@@ -381,14 +382,14 @@ class _ErasureSteps:
                 "pause_reason", "the reason of a pause contains the key until it is resumed"
             )
 
-    async def _each_broker(self, step: Callable[[str, ErasableBroker], Awaitable[None]]) -> None:
+    async def _each_broker(self, step: Callable[[str, EmbeddedBroker], Awaitable[None]]) -> None:
         for name, broker in self.sources.postroom.brokers.items():
-            if isinstance(broker, ErasableBroker) and not self.sources.incomplete:
+            if isinstance(broker, EmbeddedBroker) and not self.sources.incomplete:
                 with self.sources.tolerating(name):
                     await step(name, broker)
 
-    async def _read_copies(self, name: str, broker: ErasableBroker) -> None:
-        copies = await broker._key_copies(self.subject.key)  # noqa: SLF001
+    async def _read_copies(self, name: str, broker: EmbeddedBroker) -> None:
+        copies = await broker.key_copies(self.subject.key)
         if copies is None:
             return
         # The same key may be another person in another outbox.
@@ -398,7 +399,7 @@ class _ErasureSteps:
             text = f"{broker_title(name)} keeps {messages} that other outboxes sent with this key"
             self.sources.warn("other_outboxes", text)
 
-    async def _erase_copies(self, name: str, broker: ErasableBroker) -> None:
+    async def _erase_copies(self, name: str, broker: EmbeddedBroker) -> None:
         by_outbox = defaultdict(list)
         for copy in self._copies.get(name, ()):
             discards = copy.id in self.discardable
@@ -409,14 +410,14 @@ class _ErasureSteps:
         for outbox, copies in by_outbox.items():
             for start in range(0, len(copies), _BATCH):
                 batch = copies[start : start + _BATCH]
-                count = len(batch) if self.dry_run else await broker._erase_copies(batch)  # noqa: SLF001
+                count = len(batch) if self.dry_run else await broker.erase_copies(batch)
                 await self._record(name, outbox, "messages", count)
 
-    async def _erase_mentions(self, name: str, broker: ErasableBroker) -> None:
+    async def _erase_mentions(self, name: str, broker: EmbeddedBroker) -> None:
         if name not in self._copies:
             return
         only_count = self.dry_run or not self.subject.mentions
-        count = await broker._erase_mentions(self.subject, dry_run=only_count)  # noqa: SLF001
+        count = await broker.erase_mentions(self.subject, dry_run=only_count)
         if self.subject.mentions:
             await self._record(name, self.sources.postroom.name, "mentions", count)
         else:

@@ -4,7 +4,6 @@ import asyncio
 import json
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field, replace
-from typing import Protocol, runtime_checkable
 
 from postroom._internal.arguments import check_arguments
 from postroom._internal.clock import nearest_moment
@@ -27,11 +26,6 @@ _JUST_STARTED = (
     "the consumer is running: an attempt that began in the last few seconds, or in a frozen "
     "worker, is not listed and continues; `postroom cancel` stops an attempt"
 )
-
-
-@runtime_checkable
-class _ReportsOrderRisk(Protocol):
-    def replay_order_risk(self, group: str) -> str | None: ...
 
 
 def checked_actor(actor: str) -> str:
@@ -173,12 +167,7 @@ class Executor:
         if replay:
             await sources.inbox(source.consumer).abilities.clear_cancellations(source.consumer, ids)
         count = await method(source.group, [ref.position for ref in refs], limit=len(refs))
-        if (
-            replay
-            and count
-            and isinstance(broker, _ReportsOrderRisk)
-            and (risk := broker.replay_order_risk(source.group))
-        ):
+        if replay and count and (risk := broker.replay_order_risk(source.group)):
             sources.warn("replay_unlocked", risk)
         detail = {"broker": source.server, "consumer": source.consumer, "ids": ids}
         announce(sources, self.action, count)

@@ -8,7 +8,17 @@ from functools import partial
 from typing import cast
 
 from postroom._gap_log import RECORDED, write_gap
-from postroom.broker import ALL_TOPICS, Builder, DeadLetter, Delivery, GapReporter, Keeper, Sample
+from postroom.broker import (
+    ALL_TOPICS,
+    DeadLetter,
+    Delivery,
+    DeliveryFacts,
+    HasBacklog,
+    HasDeadLetters,
+    HasTopology,
+    Sample,
+    with_defaults,
+)
 from postroom.checks.takeovers import covers
 from postroom.consumer.receiving.delivery import stored_row
 from postroom.consumer.receiving.identifier import Identifier
@@ -39,9 +49,9 @@ class BacklogMove:
     async def bind_new(self) -> None:
         """Let the new consumer's group receive its topics from now on."""
         consumer, broker = self.plan.new.consumer, self.plan.new.broker
-        if isinstance(broker, Builder):
+        if isinstance(broker, HasTopology):
             await broker.apply_topology({consumer.group: consumer.topics})
-        if broker and (not isinstance(broker, Builder) or consumer.source.start != "earliest"):
+        if broker and (not isinstance(broker, HasTopology) or consumer.source.start != "earliest"):
             async with broker.subscribe(consumer.topics, group=consumer.group, prefetch=1):
                 pass  # this fixes the group's position
         # The counts must include all that was published before the bindings applied.
@@ -75,7 +85,7 @@ class BacklogMove:
         if not topics or not await old.queues():
             return
         try:
-            await cast("Keeper", old.broker).drop_group(old.consumer.group, topics)
+            await cast("HasBacklog", old.broker).drop_group(old.consumer.group, topics)
         except InvalidOperation as error:  # another team's queue
             text = f"{old.name} may still receive {', '.join(topics)}: {error}"
             plan.sources.warn("still_subscribed", text)
@@ -88,7 +98,7 @@ class BacklogMove:
     async def _store_dead_letters(self, side: Side) -> None:
         """Read them whatever the count says, which omits those that a killed move still holds."""
         broker, group = side.broker, side.consumer.group
-        if isinstance(broker, Keeper) and await side.queues():
+        if isinstance(broker, HasDeadLetters) and await side.queues():
             while letters := await broker.dead_letters(group, limit=_DEAD_LETTERS_PER_TRANSACTION):
                 rows = [self._dead_row(side, letter) for letter in letters]
                 await side.tables.store_messages(side.name, rows)
@@ -117,10 +127,13 @@ class BacklogMove:
                 if plan.moving_type(identified.message) is None:
                     identified = await as_old.of_delivery(delivery)
                     # In a log, the consumer of an earlier move reads the same messages itself.
-                    is_gone = identified.message.type in plan.gone and _published_at(delivery)
+                    is_gone = (
+                        identified.message.type in plan.gone
+                        and DeliveryFacts(delivery).published_at
+                    )
                     if plan.retires and (is_gone or self._is_unwanted(identified.message)):
                         continue
-                elif (_published_at(delivery) or FOREVER) < history_end:
+                elif (DeliveryFacts(delivery).published_at or FOREVER) < history_end:
                     continue  # the earlier move covered it, and the broker has only retained it
                 rows += _rows(old, identified)
             await old.tables.store_messages(old.name, rows)
@@ -160,7 +173,7 @@ class BacklogMove:
                 kind = plan.moving_type(message)
                 if kind is not None or new.consumer.handlers.find(message) is None:
                     history_end = history_ends[kind] if kind else min(history_ends.values())
-                    is_history = (_published_at(delivery) or FOREVER) < history_end
+                    is_history = (DeliveryFacts(delivery).published_at or FOREVER) < history_end
                     if is_history or self._new_ignores(message):
                         continue
                     old_ids.append(message.id)
@@ -212,9 +225,10 @@ class BacklogMove:
         broker, group = side.broker, side.consumer.group
         if broker is None:
             return
-        if isinstance(broker, GapReporter):
-            audit = side.database.abilities.require_audit_writer()
-            broker.report_gaps(group, partial(write_gap, audit, RECORDED, actor=side.name))
+        audit = side.database.abilities.require_audit_writer()
+        with_defaults(broker).report_gaps(
+            group, partial(write_gap, audit, RECORDED, actor=side.name)
+        )
         progress = partial(self.progress, f"storing the backlog of {side.name}")
         until = await side.database.store.now()
         await Drain(
@@ -228,11 +242,6 @@ def _binding_keys(side: Side) -> list[str]:
     if not isinstance(exchanges, Mapping):
         return []
     return ["", *(key for keys in exchanges.values() for key in keys)]
-
-
-def _published_at(delivery: Delivery) -> datetime | None:
-    # See `Dated`.
-    return getattr(delivery, "published_at", None)
 
 
 def _rows(side: Side, delivery: Delivery) -> list[Kept]:

@@ -8,7 +8,7 @@ from typing import cast
 
 from postroom._internal.settings_reader import suggestion
 from postroom.app.wiring import resources_of
-from postroom.broker import ALL_TOPICS, Broker, Keeper, QueueStatus, Source
+from postroom.broker import ALL_TOPICS, Broker, HasDeadLetters, QueueStatus, Source
 from postroom.checks.takeovers import (
     GUIDE,
     RETIRE,
@@ -505,7 +505,9 @@ async def _check_broker(plan: MovePlan, side: Side, queues: Sequence[QueueStatus
             f"messages of {side.name} may wait for a retry in the broker, and cannot be taken",
             fix=fix,
         )
-    if not isinstance(side.broker, Keeper) and (dead := sum(queue.dead for queue in queues)):
+    if not isinstance(side.broker, HasDeadLetters) and (
+        dead := sum(queue.dead for queue in queues)
+    ):
         raise InvalidOperation(
             f"group {consumer.group} has {counted(dead, 'dead letter')} that cannot be taken",
             fix="first replay or delete them with the broker's tools",

@@ -11,7 +11,7 @@ from typing import cast
 from postroom._gap_log import CLEARED, GapLog, open_gaps, write_gap
 from postroom._internal.clock import span
 from postroom._internal.settings_reader import suggestion
-from postroom.broker import Broker, Builder, Keeper, QueueStatus
+from postroom.broker import Broker, HasBacklog, HasTopology, QueueStatus
 from postroom.checks.takeovers import (
     GUIDE,
     RETIRE,
@@ -115,7 +115,7 @@ class Retirement:
         for broker_name, group in self.queues:
             broker = self.sources.postroom.brokers[broker_name]
             try:
-                dropped += await cast("Keeper", broker).drop_group(group)
+                dropped += await cast("HasBacklog", broker).drop_group(group)
             except InvalidOperation:
                 # A driver refuses to delete what another team owns, which the plan has noted.
                 if owns_queue(self.consumer):
@@ -295,8 +295,8 @@ def owns_queue(consumer: Consumer | None) -> bool:
 
 def _other_reader(sources: Sources, broker_name: str, broker: Broker, group: str) -> str | None:
     """Return a consumer whose `Source` names the group, as one way to keep it after a rename."""
-    parts = broker.topology({group: ()}) if isinstance(broker, Builder) else ()
-    exact_name = getattr(broker, "_group_id", str)(group)
+    parts = broker.topology({group: ()}) if isinstance(broker, HasTopology) else ()
+    exact_name = broker.group_name(group) if isinstance(broker, HasBacklog) else group
     names = {exact_name, *(part.name for part in parts if not part.foreign)}
     for consumer in sources.consumers:
         is_other = consumer.broker == broker_name and consumer.group != group

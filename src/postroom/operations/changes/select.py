@@ -6,7 +6,7 @@ from datetime import UTC, datetime
 from typing import NamedTuple
 
 from postroom.app.wiring import resources_of
-from postroom.broker import Keeper
+from postroom.broker import HasDeadLetters
 from postroom.errors import InvalidOperation
 from postroom.message import State
 from postroom.operations.changes.guard import require_filter
@@ -163,7 +163,7 @@ def pinned_source(sources: Sources, action: Action, pins: Sequence[Pin]) -> Mess
         return StoreSource(sources.inbox(owner), Query(states=STATES[action], route=route, ids=ids))
     if not is_own_group(sources.postroom, group):
         raise InvalidOperation("the token has dead letters of another outbox")
-    if not isinstance(broker := sources.postroom.brokers.get(name), Keeper):
+    if not isinstance(broker := sources.postroom.brokers.get(name), HasDeadLetters):
         raise InvalidOperation(
             f"the preview has dead letters in the broker {name!r:.80}, which these settings lack",
             fix="preview the change again",

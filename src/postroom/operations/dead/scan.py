@@ -8,7 +8,7 @@ from typing import Self
 
 from postroom._internal.arguments import check_fields
 from postroom._internal.settings_reader import suggestion
-from postroom.broker import Keeper
+from postroom.broker import HasDeadLetters
 from postroom.desk.running_rows import are_running, is_handed_over, refusal, running_rows
 from postroom.errors import (
     AmbiguousPosition,
@@ -262,7 +262,7 @@ class MessageScan:
             broker = postroom.brokers[name]
             if sources.passive and not can_browse(broker):
                 sources.warnings += [broker_not_read(name, group, count)] if count else []
-            elif isinstance(broker, Keeper) and (count or self._by_position):
+            elif isinstance(broker, HasDeadLetters) and (count or self._by_position):
                 ids = None if self._by_position else self._ids_on(inbox_route(consumer))
                 receiver = sources.receiver(name, group)
                 readable.append(
@@ -281,7 +281,7 @@ class MessageScan:
         if self.scope.broker is not None and brokers:
             return
         denied = any(
-            isinstance(sources.postroom.brokers[name], Keeper) for name in sources.unlisted
+            isinstance(sources.postroom.brokers[name], HasDeadLetters) for name in sources.unlisted
         )
         try:
             # A broker that was not listed may have this group.

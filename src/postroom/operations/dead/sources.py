@@ -5,7 +5,7 @@ from dataclasses import dataclass, field, replace
 from datetime import UTC, datetime
 from functools import partial
 
-from postroom.broker import DeadLetter, DeadLetterLookup, Keeper, QueueStatus
+from postroom.broker import DeadLetter, HasDeadLetters, QueueStatus
 from postroom.consumer import Consumer
 from postroom.consumer.receiving.identifier import Identifier
 from postroom.errors import BrokerUnavailable, CodecUnavailable
@@ -88,7 +88,7 @@ def message_of_row(entry: Entry) -> DeadMessage:
 class BrokerSource:
     """The matching dead letters of one consumer group in one broker."""
 
-    broker: Keeper
+    broker: HasDeadLetters
     server: str
     """The broker's name in the settings."""
     group: str
@@ -105,7 +105,7 @@ class BrokerSource:
         """Read the dead letters once, because that is costly; most brokers must read all."""
         if self._letters is None:
             has_own_ids = self.receiver is None or self.receiver.ids is own
-            if self.ids is not None and has_own_ids and isinstance(self.broker, DeadLetterLookup):
+            if self.ids is not None and has_own_ids and self.broker.looks_up_dead_letters:
                 letters = await self.broker.dead_letters_with(self.group, self.ids)
             else:
                 letters = await self.broker.dead_letters(self.group, limit=ALL)

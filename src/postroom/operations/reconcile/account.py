@@ -9,7 +9,7 @@ from typing import Literal, cast
 from postroom import ids
 from postroom._internal.clock import to_micros
 from postroom.app.wiring import resources_of
-from postroom.broker import Broker, Keeper
+from postroom.broker import Broker, HasDeadLetters
 from postroom.checks.takeovers import Takeover, covers, unfinished_takeovers
 from postroom.consumer import Consumer
 from postroom.errors import ListingUnavailable
@@ -286,7 +286,7 @@ class Account:
         consumer, candidates = self._consumer, self.candidates
         backlog = await watch_backlog(broker, consumer, self._home.store, candidates, self._recheck)
         can_read = not self._sources.passive or can_browse(broker)
-        keeper = broker if isinstance(broker, Keeper) and can_read else None
+        keeper = broker if isinstance(broker, HasDeadLetters) and can_read else None
         if candidates and backlog.has_dead and keeper is not None:
             source = BrokerSource(keeper, consumer.broker or "", consumer.group, self.name)
             letters = await source.letters()

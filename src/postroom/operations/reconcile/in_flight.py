@@ -7,7 +7,7 @@ from dataclasses import dataclass
 from datetime import timedelta
 
 from postroom._internal.clock import to_micros
-from postroom.broker import ALL_TOPICS, BacklogReader, Broker, Keeper, QueueStatus
+from postroom.broker import ALL_TOPICS, Broker, HasBacklog, HasDeadLetters, QueueStatus
 from postroom.consumer import Consumer
 from postroom.errors import ListingUnavailable
 from postroom.observe.stalls import WATCH, read_stalls
@@ -81,12 +81,12 @@ async def watch_backlog(
 async def _queues(broker: Broker, consumer: Consumer) -> list[QueueStatus]:
     """Return the consumer's queues, and those that keep its topics for a first subscriber."""
     group, topics = consumer.group, consumer.topics
-    if isinstance(broker, Keeper):
+    if isinstance(broker, HasDeadLetters):
         return [
             queue
             for queue in await broker.queues()
             if queue.group in {group, ""} and queue.topic in {ALL_TOPICS, *topics}
         ]
-    if isinstance(broker, BacklogReader) and (queues := await broker.backlog({group: topics})):
+    if isinstance(broker, HasBacklog) and (queues := await broker.backlog({group: topics})):
         return list(queues)
     raise ListingUnavailable(f"{broker.name} does not report the backlog of {group}")

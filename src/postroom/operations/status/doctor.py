@@ -9,7 +9,7 @@ from typing import Self
 from postroom._internal.redact import redacted
 from postroom._internal.store_clock import StoreClock
 from postroom.app.wiring import resources_of
-from postroom.broker import Broker, Keeper, TopicsIntroduced
+from postroom.broker import Broker, HasDeadLetters, overrides, with_defaults
 from postroom.checks import broker as broker_checks
 from postroom.checks import consumer as consumer_checks
 from postroom.checks import store as store_checks
@@ -131,7 +131,7 @@ def _skipped(brokers: Mapping[str, Broker], consumers: Sequence[Consumer]) -> It
     for name, broker in brokers.items():
         if not broker.features.read_only_ping:
             checks.append(f"whether broker {name} accepts messages")
-        if isinstance(broker, Keeper) and not can_browse(broker):
+        if isinstance(broker, HasDeadLetters) and not can_browse(broker):
             checks.append(f"the age of the dead letters in broker {name}")
     if checks:
         yield Finding(
@@ -156,7 +156,7 @@ def _as_finding(notice: Notice) -> Finding | None:
 
 
 async def _missing_queues(broker: Broker, consumers: Sequence[Consumer]) -> AsyncIterator[Finding]:
-    queues = await broker.queues() if isinstance(broker, Keeper) else ()
+    queues = await broker.queues() if isinstance(broker, HasDeadLetters) else ()
     for finding in broker_checks.missing_queues(broker, queues, [each.group for each in consumers]):
         yield finding
 
@@ -379,8 +379,9 @@ class Checker:
         for consumer in consumers:
             introduce_consumer(consumer, broker)
         await ping(broker, probe=self._probe, passive=self._passive)
-        if isinstance(broker, TopicsIntroduced):
-            broker.know_topics(await self._published_topics(name), group=None)
+        driver = with_defaults(broker)
+        if overrides(driver, "know_topics"):  # finding the topics takes a query
+            driver.know_topics(await self._published_topics(name), group=None)
         yield await broker_checks.server_size_limit(name, broker, settings.limits)
         topics = {topic for consumer in consumers for topic in consumer.topics}
         yield await broker_checks.broker_retention(
@@ -407,7 +408,7 @@ class Checker:
                 consumer_checks.subscription(consumer, broker, settings.health.accept_losses)
                 for consumer in consumers
             ),
-            diagnosed(about, broker),
+            diagnosed(about, driver),
             route_check.findings(name, broker),
             own_topology(name, broker, routes_in_use),
             *([old_letters] if readable else ()),

@@ -8,7 +8,7 @@ from typing import cast
 
 from postroom.app import Postroom
 from postroom.app.wiring import resources_of
-from postroom.broker import ALL_TOPICS, Keeper
+from postroom.broker import ALL_TOPICS, HasDeadLetters
 from postroom.consumer import Consumer
 from postroom.desk.running_rows import is_handed_over, running_rows
 from postroom.errors import BrokerUnavailable, InvalidOperation, ListingUnavailable
@@ -114,12 +114,12 @@ def queues_empty(
     postroom: Postroom, consumers: Sequence[Consumer], *, skip_paused: bool = True
 ) -> Empty:
     """Return an emptiness check for these consumers' queues and inboxes."""
-    keepers: dict[str, Keeper] = {}
+    keepers: dict[str, HasDeadLetters] = {}
     for consumer in consumers:
         broker = resources_of(postroom).broker_for(consumer)
         if broker is None or consumer.broker is None:
             continue
-        if not isinstance(broker, Keeper):
+        if not isinstance(broker, HasDeadLetters):
             raise InvalidOperation(f"{broker.name} cannot report whether a queue is empty")
         keepers[consumer.broker] = broker
     resources_of(postroom).know(consumer.group for consumer in consumers)
@@ -173,7 +173,7 @@ async def count_stored(consumers: Sequence[Consumer]) -> int:
     return count
 
 
-async def _broker_empty(consumers: Sequence[Consumer], broker: Keeper) -> bool:
+async def _broker_empty(consumers: Sequence[Consumer], broker: HasDeadLetters) -> bool:
     wanted = {(consumer.group, topic) for consumer in consumers for topic in consumer.topics}
     whole = {(consumer.group, ALL_TOPICS) for consumer in consumers}
     try:

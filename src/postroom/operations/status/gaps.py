@@ -17,11 +17,10 @@ from postroom._gap_log import (
     GapLog,
     is_accepted,
     open_gaps,
-    unchecked_gaps,
     write_gap,
 )
 from postroom.app import Postroom
-from postroom.broker import Gap
+from postroom.broker import Gap, with_defaults
 from postroom.checks.finding import CONSUMER_PATH
 from postroom.operations.groups import consumer_of_group, is_own_group
 from postroom.operations.notices import Notice, counted
@@ -90,7 +89,8 @@ def unchecked_notices(postroom: Postroom, brokers: Iterable[BrokerStatus]) -> It
     """Name the groups whose gaps a broker could not look for."""
     accept_losses = postroom.settings.health.accept_losses
     for broker in (broker for broker in brokers if not broker.error):
-        for (group, topic), reason in sorted(unchecked_gaps(postroom.brokers[broker.name]).items()):
+        unchecked = with_defaults(postroom.brokers[broker.name]).unchecked_gaps
+        for (group, topic), reason in sorted(unchecked.items()):
             if is_own_group(postroom, group) and not is_accepted(topic, accept_losses):
                 message = f"group {group}: gaps in {topic} were not checked: {reason}"
                 yield Notice(code=NOT_CHECKED, message=message, level="note")

@@ -11,13 +11,11 @@ from postroom._printable import printable
 from postroom.app import Postroom
 from postroom.broker import (
     ALL_TOPICS,
-    BacklogReader,
-    Introduced,
-    Keeper,
+    HasBacklog,
+    HasDeadLetters,
     QueueStatus,
     Source,
-    TopicsIntroduced,
-    TopologyPruner,
+    with_defaults,
 )
 from postroom.checks.broker import missing_queues
 from postroom.checks.finding import CONSUMER_PATH
@@ -373,13 +371,13 @@ def _if_moved(
 def _unhandled_fix(name: str, sources: Sources) -> str:
     """Say how to stop a type from arriving; a command for its stored messages follows."""
     brokers = sources.postroom.brokers
-    is_bound = any(isinstance(broker, TopologyPruner) for broker in brokers.values())
+    is_bound = any(with_defaults(broker).keeps_unused_bindings for broker in brokers.values())
     order = ""
     for consumer in sources.consumers:
         if consumer.name == name:
             if consumer.source != Source() and not consumer.key_from:
                 order = "if it has no key, later messages pass it until you pause the consumer; "
-            can_prune = isinstance(brokers.get(consumer.broker or ""), TopologyPruner)
+            can_prune = with_defaults(brokers.get(consumer.broker or "")).keeps_unused_bindings
             is_bound = can_prune and consumer.source.queue is None
     stop = 'set errors={UnknownType: "ignore"}, or'
     if is_bound:
@@ -406,7 +404,9 @@ def _queue_problems(
             ProblemCode.DEAD_LETTERS, f"group {group}", letters, *command, route=inbox_route(name)
         )
         fix = f"read and then delete them with the tools of {driver.name}"
-        yield finding if isinstance(driver, Keeper) else replace(finding, command=(), fix=fix)
+        yield (
+            finding if isinstance(driver, HasDeadLetters) else replace(finding, command=(), fix=fix)
+        )
     groups = [consumer.group for consumer in sources.consumers if consumer.broker == broker.name]
     for missing in missing_queues(driver, broker.queues, groups):
         yield with_code(ProblemCode.NO_SUBSCRIPTION, missing)
@@ -508,21 +508,21 @@ def broker_notices(
     """Say why a usable broker shows no queues."""
     for broker in brokers:
         driver = postroom.brokers[broker.name]
-        if passive and not can_ping(driver) and not isinstance(driver, Keeper):
+        if passive and not can_ping(driver) and not isinstance(driver, HasDeadLetters):
             text = f"{broker_title(broker.name)} was not tested, because its ping may write"
             yield Notice(code="broker_not_tested", message=text)
         if broker.error or (broker.queues and not broker.unlisted):
             continue
         if broker.unlisted:
             why = f"its backlog and dead letters are not listed: {broker.unlisted}"
-        elif isinstance(driver, BacklogReader):
+        elif not isinstance(driver, HasBacklog):
+            why = f"the backlog in {driver.name} is not listed; use its own tools"
+        elif not isinstance(driver, HasDeadLetters):
             why = (
                 f"the backlog in {driver.name} is not listed; name the consumers, as in "
                 "`postroom status MODULE:CONSUMER`"
             )
-        elif not isinstance(driver, Keeper):
-            why = f"the backlog in {driver.name} is not listed; use its own tools"
-        elif isinstance(driver, Introduced) and not isinstance(driver, TopicsIntroduced):
+        elif driver.name == "amqp":
             why = (
                 f"{driver.name} cannot list its groups, and no known consumer has a queue: name "
                 "the consumers, as in `postroom status MODULE:CONSUMER`, or add ?groups=NAME,... "

@@ -15,7 +15,7 @@ from postroom._internal.clock import LONGEST
 from postroom._internal.redact import redacted
 from postroom.app import Postroom
 from postroom.app.wiring import resources_of
-from postroom.broker import ALL_TOPICS, BacklogReader, Keeper, LagReader, QueueStatus
+from postroom.broker import HasBacklog, HasDeadLetters, QueueStatus
 from postroom.checks.broker import missing_broker, needs_broker, uses_default_broker
 from postroom.checks.consumer import database_mismatch
 from postroom.checks.finding import Finding
@@ -152,7 +152,7 @@ class StatusReader:
         self._searches = {
             name: SharedReading(partial(self._search_unnamed, broker))
             for name, broker in host.brokers.items()
-            if isinstance(broker, BacklogReader)
+            if isinstance(broker, HasBacklog) and not isinstance(broker, HasDeadLetters)
         }
 
     def sources(self) -> dict[str | None, Sources]:
@@ -472,7 +472,7 @@ class StatusReader:
         self, status: BrokerStatus, consumers: Sequence[Consumer]
     ) -> BrokerStatus:
         broker = self.host.brokers[status.name]
-        if isinstance(broker, Keeper):
+        if isinstance(broker, HasDeadLetters):
             queues = own_queues(self.root, await broker.queues())
             ages = self.monitoring and can_browse(broker) and not broker.features.connects_per_queue
             dead_since = {
@@ -481,15 +481,9 @@ class StatusReader:
                 for letter in await broker.dead_letters(group, limit=1)
             }
             return replace(status, queues=queues, dead_since=dead_since)
-        topics = {consumer.group: consumer.topics for consumer in consumers}
-        if isinstance(broker, BacklogReader):
+        if isinstance(broker, HasBacklog):
+            topics = {consumer.group: consumer.topics for consumer in consumers}
             return replace(status, queues=await broker.backlog(topics) or None)
-        if isinstance(broker, LagReader):
-            queue = partial(QueueStatus, topic=ALL_TOPICS, out=0, delayed=0, dead=0, oldest_at=None)
-            lags = await broker.lag(topics)
-            return replace(
-                status, queues=[queue(group=name, ready=lags[name]) for name in lags] or None
-            )
         return status
 
     async def _with_unnamed(self, status: BrokerStatus) -> BrokerStatus:
@@ -504,7 +498,7 @@ class StatusReader:
             return replace(status, unlisted=reason)
         return replace(status, queues=[*(status.queues or ()), *queues] or None)
 
-    async def _search_unnamed(self, broker: BacklogReader) -> list[QueueStatus] | None:
+    async def _search_unnamed(self, broker: HasBacklog) -> list[QueueStatus] | None:
         groups, queues = self._unnamed, list[QueueStatus]()
         try:
             for start in range(0, len(groups), _SEARCHES):

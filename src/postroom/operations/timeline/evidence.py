@@ -11,7 +11,7 @@ from functools import partial
 
 from postroom._printable import printable
 from postroom.app import Postroom
-from postroom.broker import DeadLetter, DeadLetterLookup, Introduced, Keeper, QueueStatus
+from postroom.broker import DeadLetter, HasDeadLetters, QueueStatus, with_defaults
 from postroom.chain import CAUSATION, header_of
 from postroom.consumer import Consumer
 from postroom.desk.running_rows import is_handed_over
@@ -158,7 +158,9 @@ async def collect(sources: Sources, message_id: str, *, quick: bool) -> Evidence
     # Only the outbox table must be readable: a support role may have no other grant.
     await _rows(sources, message_id)
     # Some brokers list only the groups that they are told of, so no consumer may be missing.
-    exact = not quick or any(isinstance(broker, Introduced) for broker in postroom.brokers.values())
+    exact = not quick or any(
+        with_defaults(broker).needs_group_names for broker in postroom.brokers.values()
+    )
     read = partial(_participants, exact=exact)
     users = dict(await sources.optional("the relays and consumers", read))
     await sources.check_migrations()
@@ -283,12 +285,12 @@ async def _letters(
 ) -> list[tuple[str, DeadLetter]]:
     letters, sources = [], evidence.sources
     for name, broker in sources.postroom.brokers.items():
-        if not isinstance(broker, Keeper):
+        if not isinstance(broker, HasDeadLetters):
             continue
         with sources.tolerating(name):
             for group in sorted({queue.group for queue in queues.get(name, ()) if queue.dead}):
                 consumer = consumer_of_group(sources.postroom.name, group)
-                if sources.passive and not isinstance(broker, DeadLetterLookup):
+                if sources.passive and not broker.looks_up_dead_letters:
                     if not _may_be_letter(evidence, consumer):
                         continue
                     if not can_browse(broker):

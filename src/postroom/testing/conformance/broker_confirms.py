@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from postroom.broker import Pipelining
+from postroom.broker import with_defaults
 from postroom.codecs.validation import MAX_KEY_BYTES
 from postroom.errors import NotAttempted, RefusedForGood
 from postroom.testing.conformance.broker_stage import (
@@ -121,13 +121,13 @@ class ConfirmTests(BrokerHooks):
     ) -> None:
         """With `pipelined_keys`, a relay has a key in several batches at once."""
         needs_order(stage)
-        if stage.features.refusal_stops_key and not isinstance(stage.broker, Pipelining):
+        if stage.features.refusal_stops_key and not with_defaults(stage.broker).pipelines_keys:
             pytest.skip("with features.refusal_stops_key, a relay has a key in one call at a time")
         await stage.found()
         messages = [stage.message(str(number), key="k") for number in range(15)]
         await stage.publish(messages[0])
         broker = await stage.another() if client == "new" else stage.broker
-        publish = broker.publish_pipelined if isinstance(broker, Pipelining) else broker.publish
+        publish = with_defaults(broker).publish_pipelined
 
         earlier, later = await asyncio.gather(
             publish(messages[1:13], timeout=TIMEOUT), publish(messages[13:], timeout=TIMEOUT)

@@ -6,8 +6,7 @@ from dataclasses import replace
 
 import pytest
 
-from postroom.broker import Keeper
-from postroom.diagnostics import SubscriptionChecker
+from postroom.broker import HasDeadLetters, with_defaults
 from postroom.testing.conformance.broker_stage import (
     SOON,
     BrokerHooks,
@@ -58,7 +57,7 @@ class DeadLetterTests(BrokerHooks):
 
     async def test_concurrent_replays_keep_the_order(self, stage: Stage) -> None:
         keeper, other = _keeper(stage), await stage.another()
-        assert isinstance(other, Keeper)
+        assert isinstance(other, HasDeadLetters)
         names = await _dead(stage, 20)
         await other.dead_letters("billing")  # connects, so that the replays start together
 
@@ -85,7 +84,7 @@ class DeadLetterTests(BrokerHooks):
 
             [(dead, _)] = await stage.hooks.dead_letters(stage.broker, "billing")
             assert dead == message
-            if isinstance(stage.broker, Keeper):
+            if isinstance(stage.broker, HasDeadLetters):
                 await stage.broker.replay_dead("billing")
                 assert (await receive(deliveries)).message == message
 
@@ -96,8 +95,8 @@ class DeployTests(BrokerHooks):
     async def test_an_old_consumer_does_not_remove_a_new_topic(self, stage: Stage) -> None:
         old, new = [stage.topic], [stage.topic, f"{stage.topic}-new"]
         for topics in (old, new, old):
-            if isinstance(stage.broker, SubscriptionChecker):
-                assert not await stage.broker.check_subscription("billing", topics, repair=True)
+            check = with_defaults(stage.broker).check_subscription
+            assert not await check("billing", topics, repair=True)
             await stage.found(topics=topics)
 
         await stage.publish(stage.message("a", topic=new[1]))
@@ -106,9 +105,9 @@ class DeployTests(BrokerHooks):
             assert await drain(deliveries, 1) == ["a"]
 
 
-def _keeper(stage: Stage) -> Keeper:
-    if not (stage.features.dead_letters and isinstance(stage.broker, Keeper)):
-        pytest.skip("the broker does not implement Keeper")
+def _keeper(stage: Stage) -> HasDeadLetters:
+    if not (stage.features.dead_letters and isinstance(stage.broker, HasDeadLetters)):
+        pytest.skip("the broker lacks the part HasDeadLetters")
     return stage.broker
 
 

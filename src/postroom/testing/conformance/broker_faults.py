@@ -6,7 +6,7 @@ from datetime import timedelta
 
 import pytest
 
-from postroom.broker import Pipelining
+from postroom.broker import with_defaults
 from postroom.errors import BrokerUnavailable, DeliveryLost, RefusedForNow
 from postroom.testing.conformance._deadline import answered_within
 from postroom.testing.conformance._unchecked import ReportsUnchecked, skip_unchecked
@@ -48,8 +48,8 @@ class FaultTests(ReportsUnchecked, BrokerHooks):
             assert not any(refusal.count_attempt for refusal in refusals), (
                 "an outage counts attempts, so the relay gives the messages up"
             )
-            if isinstance(stage.broker, Pipelining) and not silent:
-                results = await stage.broker.publish_pipelined(batch, timeout=_PUBLISH_TIMEOUT)
+            if (broker := with_defaults(stage.broker)).pipelines_keys and not silent:
+                results = await broker.publish_pipelined(batch, timeout=_PUBLISH_TIMEOUT)
                 assert unconfirmed(batch, results) == tuple(batch), "a failed publish was confirmed"
 
         await stage.publish_until_confirmed(*batch)

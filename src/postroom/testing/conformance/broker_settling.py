@@ -7,7 +7,7 @@ from datetime import UTC, datetime, timedelta
 
 import pytest
 
-from postroom.broker import Keeper
+from postroom.broker import DeliveryFacts, HasDeadLetters
 from postroom.testing.conformance.broker_stage import (
     ANSWERS,
     SOON,
@@ -55,7 +55,7 @@ class SettlementTests(BrokerHooks):
         await stage.publish(stage.message("a", key="k"))
         async with stage.subscribe("billing") as deliveries:
             await _finish_after(answer, deliveries)
-        if stage.features.dead_letters and isinstance(stage.broker, Keeper):
+        if stage.features.dead_letters and isinstance(stage.broker, HasDeadLetters):
             await stage.broker.replay_dead("billing")
 
         await stage.publish(stage.message("b", key="k"))
@@ -97,8 +97,8 @@ class SettlementTests(BrokerHooks):
             await stage.publish(stage.message("a"))
             for _ in range(times):
                 delivery = await receive(deliveries)
-                if getattr(delivery, "delivery_count", None) is not None:
-                    limit = getattr(delivery, "delivery_limit", None)
+                if DeliveryFacts(delivery).delivery_count is not None:
+                    limit = DeliveryFacts(delivery).delivery_limit
                     if limit is None or limit <= times:
                         pytest.skip("the delivery reports a delivery limit")
                 if answer == "release":

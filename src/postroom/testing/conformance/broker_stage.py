@@ -10,7 +10,7 @@ from uuid import uuid4
 import pytest
 import pytest_asyncio
 
-from postroom.broker import Broker, BrokerFeatures, Delivery, Keeper
+from postroom.broker import Broker, BrokerFeatures, Delivery, HasDeadLetters
 from postroom.errors import BrokerError, RefusedForGood
 from postroom.message import Message
 
@@ -68,7 +68,7 @@ class BrokerHooks:
 
     async def dead_letters(self, broker: Broker, group: str) -> Sequence[tuple[Message, str]]:
         """Return the dead letters of a group with their reasons, the oldest first."""
-        assert isinstance(broker, Keeper), "implement Keeper, or override the dead_letters hook"
+        assert isinstance(broker, HasDeadLetters), "override the dead_letters hook"
         letters = await broker.dead_letters(group)
         return [(letter.message, letter.reason) for letter in letters]
 

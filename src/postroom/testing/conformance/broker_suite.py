@@ -17,6 +17,7 @@ The suite fails a driver that does any of the following:
 - It lets the lease of an unacknowledged or prefetched delivery expire.
 - It confirms, gives up, raises or hangs in `simulate_outage`, or does not recover from it.
 - It confirms a message in `refuse_topic`, or calls that refusal permanent.
+- With an optional part, it misreports its topology or backlog, or its samples consume messages.
 
 The calls of one key overlap only where a relay overlaps them: without `features.refusal_stops_key`,
 or with `publish_pipelined`. The lease test keeps up to 24 deliveries for 2.5 leases. Without
@@ -30,6 +31,7 @@ from postroom.testing.conformance.broker_dead_letters import DeadLetterTests, De
 from postroom.testing.conformance.broker_faults import FaultTests
 from postroom.testing.conformance.broker_leases import LeaseTests
 from postroom.testing.conformance.broker_ordering import KeyOrderTests
+from postroom.testing.conformance.broker_parts import PartTests
 from postroom.testing.conformance.broker_publishing import (
     ConnectingTests,
     LimitTests,
@@ -56,9 +58,10 @@ class BrokerSuite(
     KeyOrderTests,
     LeaseTests,
     FaultTests,
+    PartTests,
 ):
     """Every test that a broker must pass; subclass it once and define its hooks.
 
-    A test is skipped if the broker's `features` exclude it, or it needs an optional protocol or an
+    A test is skipped if the broker's `features` exclude it, or it needs an optional part or an
     optional hook. The run ends with the guarantees that were not checked for lack of a hook.
     """

@@ -18,7 +18,7 @@ from uuid import uuid4
 
 import pytest
 
-from postroom.broker import Broker, Builder, Delivery, Keeper
+from postroom.broker import Broker, Delivery, HasDeadLetters, HasTopology
 from postroom.errors import BrokerUnavailable, DeliveryLost, SettingsError
 from postroom.message import Message
 from postroom.store.lane import lane_of
@@ -42,7 +42,7 @@ KEYS = [
 
 
 class PartitionHooks(BrokerHooks):
-    """The hooks and helpers of the partition tests. The broker is a `Builder` and a `Keeper`."""
+    """The hooks and helpers of the partition tests. The broker has topology and dead letters."""
 
     def make_partitioned(self, directory: Path, partitions: int | None) -> Broker:
         """Like `make_broker`, with this value of `partitions` and without `declare`."""
@@ -314,12 +314,12 @@ class PartitionSuite(SpreadTests, HandoverTests, OperatingTests, MovingTests):
 
 async def _apply(stage: Stage, *groups: str, by: Broker | None = None) -> None:
     broker = by or stage.broker
-    assert isinstance(broker, Builder)
+    assert isinstance(broker, HasTopology)
     await broker.apply_topology({group: [stage.topic] for group in groups or ("billing",)})
 
 
-def _keeper(broker: Broker) -> Keeper:
-    assert isinstance(broker, Keeper)
+def _keeper(broker: Broker) -> HasDeadLetters:
+    assert isinstance(broker, HasDeadLetters)
     return broker
 
 

@@ -7,7 +7,7 @@ from starlette.responses import Response
 
 from postroom._internal.logs import get_logger
 from postroom._internal.sensitive_errors import hide_text
-from postroom.broker import Keeper
+from postroom.broker import HasDeadLetters
 from postroom.connections.redaction import redact_error
 from postroom.errors import MessageNotFound
 from postroom.message import Entry, Message, State, is_sensitive
@@ -48,7 +48,7 @@ async def message(redact: Redact | None, context: Context) -> Response:
         )
     except MessageNotFound as error:
         unread = not context.posted and any(
-            isinstance(one, Keeper) and not can_browse(one)
+            isinstance(one, HasDeadLetters) and not can_browse(one)
             for one in target.postroom.brokers.values()
         )
         shown = page_error(error)
