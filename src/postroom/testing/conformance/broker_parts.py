@@ -33,7 +33,8 @@ class PartTests(BrokerHooks):
     async def test_the_backlog_counts_the_messages_of_one_group(self, stage: Stage) -> None:
         if not isinstance(broker := stage.broker, HasBacklog):
             pytest.skip("the broker lacks the part HasBacklog")
-        await stage.found("billing", "shipping")
+        await stage.found()
+        await stage.found("shipping", topics=[f"{stage.topic}-new"])
         broker.know(["billing", "shipping"])
         broker.know_topics([stage.topic], group="billing")
 
