@@ -94,17 +94,6 @@ def test_a_prepared_message_cannot_be_unique(prepare):
         prepare({}, **PAID, unique="a")
 
 
-def test_a_store_without_claims_refuses_only_unique_puts(monkeypatch):
-    store = MemoryStore()
-    monkeypatch.setattr("postroom.outbox.UniqueClaims", type(None))
-    outbox = SyncOutbox(store)
-
-    with store.begin() as transaction:
-        with pytest.raises(PutRefused, match="MemoryStore does not support unique puts"):
-            outbox.put(transaction, {}, **PAID, unique="a")
-        assert outbox.put(transaction, {}, **PAID)
-
-
 @pytest.mark.soak_except("billing0")
 @pytest.mark.parametrize("transaction", [True, False])
 async def test_handlers_put_a_value_once(billing, transaction):  # noqa: F811

@@ -19,12 +19,11 @@ from collections.abc import Iterator, Sequence
 from contextlib import AbstractContextManager, contextmanager, nullcontext
 from contextvars import ContextVar
 from itertools import count
-from typing import Any, Protocol, runtime_checkable
+from typing import Any
 
 from postroom._internal.logs import warn_once
 from postroom.errors import PutRefused
 from postroom.message import Message, made_at, new_id_text
-from postroom.store.statement import Statement
 
 REPROCESS = "postroom-reprocess"
 """The header that counts how often an operator has had a stored message reprocessed."""
@@ -36,15 +35,6 @@ _NO_CAUSE = "a put's id is derived from the message that caused it, which is unk
 _NO_CAUSE_FIX = "use context.put, or context.each[i].put in a batch handler"
 
 Identity = Sequence[str | None]
-
-
-@runtime_checkable
-class RowCheck(Protocol):
-    """Optional: a store that can look for an outbox row in the caller's transaction."""
-
-    def has_row(self, route: str, message_id: str) -> Statement:
-        """Return the statement that counts 1 if the row exists, else 0."""
-        ...
 
 
 class DerivedIds:

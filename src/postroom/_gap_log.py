@@ -13,7 +13,7 @@ from dataclasses import asdict, replace
 
 from postroom._internal.patterns import matches_glob
 from postroom.broker import Gap
-from postroom.store import AuditWriter, Store
+from postroom.store import Store
 from postroom.store.audit_reader import AuditReader
 
 RECORDED, CLEARED = "gap", "clear-gap"
@@ -34,7 +34,7 @@ def is_accepted(topic: str, accept_losses: Collection[str]) -> bool:
     return all(matches_glob(accept_losses, name) for name in topic.split(", "))
 
 
-async def write_gap(store: AuditWriter, action: str, gap: Gap, *, actor: str) -> None:
+async def write_gap(store: Store, action: str, gap: Gap, *, actor: str) -> None:
     """Add the audit record of a gap, or of its clearing."""
     await store.record(action, actor=actor, detail=json.dumps(asdict(gap)), count=gap.count)
 

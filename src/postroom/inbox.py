@@ -25,7 +25,7 @@ from postroom.connections.interrupts import discard_if_wrong_server
 from postroom.connections.transaction import JoinedTransaction, join, join_async
 from postroom.errors import StoreUnavailable
 from postroom.message import Message
-from postroom.store import Kept, Writer, driver_of
+from postroom.store import Kept, Writer
 from postroom.store.statement import Statement
 from postroom.tracing import tracer
 
@@ -52,7 +52,7 @@ class Inbox:
         if not consumer or "\0" in consumer:
             raise ValueError("a consumer needs a name, without NUL")
         self._store = store
-        self._driver = driver_of(store)
+        self._driver = store.name
         self._consumer = consumer
 
     def once(self, connection: SyncConnection, message_id: str) -> AbstractContextManager[bool]:

@@ -8,16 +8,9 @@ from dataclasses import replace
 from datetime import datetime, timedelta
 from functools import lru_cache, partial
 from itertools import pairwise
-from typing import TYPE_CHECKING, Any, NamedTuple, Protocol, Self, Unpack, cast
+from typing import Any, NamedTuple, Protocol, Self, Unpack
 
-from postroom._derived_ids import (
-    DerivedIds,
-    RowCheck,
-    current_ids,
-    is_derived,
-    random_ids,
-    warn_if_random,
-)
+from postroom._derived_ids import DerivedIds, current_ids, is_derived, random_ids, warn_if_random
 from postroom._internal.arguments import check_arguments
 from postroom._internal.logs import get_logger
 from postroom.broker import with_defaults
@@ -48,13 +41,10 @@ from postroom.connections.transaction import JoinedTransaction, join, join_async
 from postroom.errors import InvalidMessage, NoTransaction, PutRefused, RefusedForGood, SettingsError
 from postroom.message import FIELDS, SENSITIVE, Limits, Message
 from postroom.route import Route, Routes, type_title
-from postroom.store import Addressed, DueCheck, Local, UniqueClaims, Writer, consumer_of, driver_of
-from postroom.store.external import Replicating, check_message, unsupported
+from postroom.store import Addressed, Writer, consumer_of
+from postroom.store.external import check_message
 from postroom.store.statement import Statement
 from postroom.tracing import tracer
-
-if TYPE_CHECKING:
-    from postroom.store.debouncing import Debounces
 
 _log = get_logger(__name__)
 _puts: dict[str | None, int] = defaultdict(int)
@@ -177,7 +167,7 @@ class _BaseOutbox:
                         return ()
                 elif rows:
                     await joined.run(encoder.insert(rows))
-            if encoder.unchecked_store is not None:
+            if not encoder.is_place_checked:
                 # After the insert, whose own error is more informative.
                 await encoder.warn_if_elsewhere(joined)
             if encoder.tenant is not None:
@@ -367,8 +357,6 @@ def prepare_put(outbox: SyncOutbox, events: Sequence[object], options: PutOption
     if unique is None:
         return PreparedPut(outbox.prepare(*events, **options), None)
     encoder = outbox._encoder  # noqa: SLF001
-    if not unique.until_start:
-        encoder.require_claims()
     return PreparedPut(encoder.prepare(tuple(events), options, unique), unique)
 
 
@@ -393,7 +381,7 @@ async def _claim(
     """Write a message's claims and run `insert`, both or neither; return False for a duplicate."""
     from postroom.connections import claims  # noqa: PLC0415 - only for unique puts
 
-    store, window = encoder.require_claims(), unique.window_of(message)
+    store, window = encoder.store, unique.window_of(message)
     claimed: list[bytes] = []
 
     async def claim(scope: str) -> bool:
@@ -447,7 +435,7 @@ async def _insert_debounced(
     """Write the row, or return False if a call waits; see `postroom.store.debouncing`."""
     from postroom.connections import claims  # noqa: PLC0415 - only for unique puts
 
-    store = cast("Debounces", encoder.store)
+    store = encoder.store
     digest = encoder.digest(row.message, unique, unique.debounce_scope(row.message))
     insert = encoder.insert([row])
     join_call = store.join_call(digest, row.route, row.message, _DEBOUNCE_GRACE)
@@ -559,7 +547,7 @@ class _Encoder:
     def __init__(self, store: Writer, routes: Routes, limits: Limits) -> None:
         check_arguments(_Encoder.__init__, SettingsError, store=store, routes=routes, limits=limits)
         self.store = store
-        self.driver = driver_of(store)
+        self.driver = store.name
         self.tenant = tenant_check(store)
         self._limits = limits
         self._routes = routes
@@ -568,13 +556,8 @@ class _Encoder:
         self._fan_out_places = sorted(
             {place for route in routes if len(route.places) > 1 for place in route.places}
         )
-        self.unchecked_store = store if isinstance(store, Local) else None
-        # On MySQL the lookup would start the handler's snapshot, so the insert drops a repeat.
-        self._row_check = store if isinstance(store, RowCheck) and self.driver != "mysql" else None
-        self._claims = store if isinstance(store, UniqueClaims) else None
+        self.is_place_checked = False
         self._external = frozenset(route.name for route in routes.external)
-        self._unsupported = {name: unsupported(store, name) for name in self._external}
-        self._replicating = store if self._external and isinstance(store, Replicating) else None
         self.note_write: Callable[[object, Sequence[Message]], None] = lambda *_: None
         if "sqlalchemy.orm" in sys.modules:
             # Now, because its listeners must see the commit before the first put.
@@ -595,25 +578,25 @@ class _Encoder:
 
     async def drop_repeats(self, joined: JoinedTransaction, rows: list[Addressed]) -> None:
         """Remove the rows with derived ids that the outbox has already, and would refuse."""
-        if self._row_check is None:
-            return
+        if self.driver == "mysql":
+            return  # the lookup would start the handler's snapshot, so the insert drops a repeat
         for row in [row for row in rows if is_derived(row.message.id)]:
-            if await joined.run(self._row_check.has_row(row.route, row.message.id)):
+            if await joined.run(self.store.has_row(row.route, row.message.id)):
                 rows.remove(row)
                 _log.warning(_REPEATED, row.message.type, row.message.id)
 
     async def warn_if_elsewhere(self, joined: JoinedTransaction) -> None:
         """Check once whether the messages went to a database that no relay of the store reads."""
-        store, self.unchecked_store = self.unchecked_store, None
+        store, self.is_place_checked = self.store, True
         # The `engine` of a harness may replace the database.
-        if store is not None and id(store) not in captures and await joined.run(store.here()) == 0:
+        if id(store) not in captures and (here := store.here()) and await joined.run(here) == 0:
             _log.warning(_ELSEWHERE, store.path)
 
     def insert(self, rows: list[Addressed]) -> Statement:
         """Return the statement that writes the rows."""
         _puts[None if self.tenant is None else self.tenant.name] += 1
-        if self._replicating is not None and any(row.route in self._external for row in rows):
-            statement = self._replicating.insert_external(rows, self._external)
+        if self._external and any(row.route in self._external for row in rows):
+            statement = self.store.insert_external(rows, self._external)
         else:
             statement = self.store.insert(rows)
         for row in rows:
@@ -660,15 +643,6 @@ class _Encoder:
             raise
         return messages
 
-    def require_claims(self) -> UniqueClaims:
-        """Return the store; raises PutRefused if it does not support unique puts."""
-        if self._claims is None:
-            raise PutRefused(
-                f"{type(self.store).__name__} does not support unique puts; leave out `unique`, or "
-                "implement postroom.store.UniqueClaims"
-            )
-        return self._claims
-
     def digest(self, message: Message, unique: Unique, scope: str) -> bytes:
         """Return the key of the message's claim."""
         capture = captures.get(id(self.store))
@@ -690,18 +664,11 @@ class _Encoder:
         The rows of a message become ready separately, and a delivered one may be deleted at once.
         So only the time tells that no destination has the message yet.
         """
-        if self._fan_out_places and isinstance(self.store, DueCheck):
+        if self._fan_out_places:
             return self.store.overdue(ids[0], self._fan_out_places)
         return None
 
     def _require_debounce(self, type_name: str) -> None:
-        from postroom.store.debouncing import Debounces  # noqa: PLC0415 - only for such puts
-
-        if not isinstance(self.store, Debounces):
-            raise PutRefused(
-                f'{type(self.store).__name__} does not support unique_for="until_start"; upgrade '
-                "its driver, or put each call without `unique`"
-            )
         places = self._destination_of(type_name).places
         if len(places) > 1 or consumer_of(places[0]) is None:
             raise PutRefused(
@@ -713,7 +680,7 @@ class _Encoder:
     def _check_external(self, messages: tuple[Message, ...]) -> None:
         for each in messages:
             for route in self._external.intersection(self._destination_of(each.type).places):
-                if reason := self._unsupported[route]:
+                if reason := self.store.external_refusal(route):
                     raise PutRefused(reason)
                 check_message(each, route)
 

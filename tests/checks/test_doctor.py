@@ -18,6 +18,7 @@ from postroom.checks import store as store_checks
 from postroom.connections import sqlite3_transactions
 from postroom.consumer import Consumer
 from postroom.consumer.options import Begin
+from postroom.errors import StoreError
 from postroom.message import Message
 from postroom.settings import Retention, Settings
 from postroom.stores.memory import MemoryStore
@@ -171,10 +172,11 @@ async def test_the_cure_for_a_full_disk_is_space(tmp_path: Path, begin: Begin, c
 
 
 async def test_effects_in_another_database_are_warned_of_before_anything_fails() -> None:
-    class ThirdPartyStore(MemoryStore):
-        started = None  # without `StartLookup`, the consumer cannot refuse to start
+    class WithoutGrant(MemoryStore):
+        async def started(self, *_: str) -> bool:
+            raise StoreError("permission denied")  # so the consumer cannot refuse to start
 
-    store, own, warned = ThirdPartyStore(), MemoryStore(), list[str]()
+    store, own, warned = WithoutGrant(), MemoryStore(), list[str]()
 
     def note(event: events.Event) -> None:
         if isinstance(event, events.Warned):

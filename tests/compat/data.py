@@ -167,7 +167,9 @@ async def send(store, begin, message):
 
 async def mark_sent(store):
     """Mark the only ready message as sent."""
-    lanes = await store.lease("sender", routes={"default": True}, lease=HOUR, renewal=HOUR / 10)
+    lanes = (
+        await store.lease("sender", routes={"default": True}, lease=HOUR, renewal=HOUR / 10)
+    ).lanes
     (entry,) = await store.read(lanes, limit=100, per_lane=100, max_bytes=10_000)
     await store.settle(lanes, [Settled(entry, Sent())], keep=True)
     await store.leave("sender")
@@ -246,7 +248,9 @@ async def fill_store(store, begin, clock):
     clock.advance(1)
     # The outbox relay never leaves, as if killed: it still owns its lanes in the recording.
     for route, relay in [("default", "killed"), ("inbox:billing", "stopped")]:
-        lanes = await store.lease(relay, routes={route: True}, lease=HOUR / 60, renewal=HOUR / 600)
+        lanes = (
+            await store.lease(relay, routes={route: True}, lease=HOUR / 60, renewal=HOUR / 600)
+        ).lanes
         read = await store.read(lanes, limit=100, per_lane=100, max_bytes=10_000)
         by_name = {name_of(entry.message): entry for entry in read}
         await store.settle(lanes, [Settled(by_name[n], o) for n, o in OUTCOMES.items()], keep=True)

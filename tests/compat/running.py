@@ -84,7 +84,7 @@ async def hand_over(store, begin):
     for message in _MESSAGES:
         data.keep(store, begin, "billing", message)
     routes = {"inbox:billing": True}
-    lanes = await store.lease(busy.name, routes=routes, lease=LEASE, renewal=LEASE / 10)
+    lanes = (await store.lease(busy.name, routes=routes, lease=LEASE, renewal=LEASE / 10)).lanes
     (entry,) = (entry for entry in await data.entries(store) if entry.message.id == LONG.id)
     (lane,) = (lane for lane in lanes if lane.number == entry.lane)
     assert await store.hand_over([HandOver(entry, busy.name, lane)], lease=LEASE)

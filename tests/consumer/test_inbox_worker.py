@@ -11,8 +11,7 @@ from postroom.consumer import Consumer
 from postroom.consumer.stored import reading
 from postroom.consumer.stored.worker import InboxWorker
 from postroom.errors import StoreUnavailable
-from postroom.store.lane import lane_of
-from postroom.store.store_extensions import Load
+from postroom.store.lane import Load, lane_of
 from postroom.stores.postgresql import settling
 from tests.consumer.conftest import OrderPlaced, numbers
 from tests.support.stored_messages import (
@@ -160,16 +159,7 @@ async def test_a_blocked_backlog_is_held_in_few_rounds(billing):
     assert billing.count(events.Held) == 2
 
 
-@pytest.mark.soak_cases("False")
-@pytest.mark.parametrize("reports_surplus", [True, False])
-async def test_busy_lanes_move_to_a_new_process(billing, reports_surplus, monkeypatch):
-    lease = billing.store.lease
-
-    async def plain_lease(*args, **options):
-        return list(await lease(*args, **options))
-
-    if not reports_surplus:
-        monkeypatch.setattr(billing.store, "lease", plain_lease)
+async def test_busy_lanes_move_to_a_new_process(billing):
     gate = Gate(billing)
     store(billing, orders(200, keys=200))
     shares = "select count(*) from postroom_lane where owner is not null group by owner"
@@ -182,7 +172,7 @@ async def test_busy_lanes_move_to_a_new_process(billing, reports_surplus, monkey
             await drained(billing)
 
     assert_in_order(billing, orders(200, keys=200))
-    assert bool(counted(billing)) != reports_surplus
+    assert not counted(billing)
 
 
 async def test_a_new_process_gets_part_of_a_backlog_of_few_keys(billing, monkeypatch):

@@ -1,7 +1,6 @@
 """Calls that end together share the transaction that records them."""
 
 import asyncio
-from contextlib import asynccontextmanager
 from dataclasses import replace
 from functools import partial
 
@@ -11,7 +10,7 @@ from postroom import Query
 from postroom.consumer.attempts.calls import Calls
 from postroom.consumer.handlers import Handlers
 from postroom.consumer.transactions.shared_steps import SharedStep
-from tests.consumer.conftest import OrderPlaced, billing_on
+from tests.consumer.conftest import OrderPlaced
 from tests.support.stored_messages import orders
 from tests.support.without_inbox import billing  # noqa: F401 - a fixture
 
@@ -51,19 +50,6 @@ async def test_each_call_is_made_and_recorded_once(billing, monkeypatch, obstacl
     assert len(ids) == len(set(ids)) == 4
     assert not await billing.store.unmarked(consumer.name, ids)
     assert not await billing.store.find(Query(), limit=9)
-
-
-async def test_a_store_without_groups_records_each_call(tmp_path, monkeypatch):
-    monkeypatch.setattr("postroom.consumer.attempts.calls.CallGroups", type(None))
-    ids = []
-    async with asynccontextmanager(billing_on)("sqlite3", tmp_path / "billing.db") as database:
-        consumer = replace(database.consumer(mode="store-first"), handlers=Handlers())
-        consumer.on(OrderPlaced, transaction=False)(lambda _, call: ids.append(call.message.id))
-        await database.publish(*orders(4, keys=4))
-
-        await database.consume(consumer, until=lambda: len(ids) == 4)
-
-        assert not await database.store.unmarked(consumer.name, ids)
 
 
 def start(step, item, linger=0):

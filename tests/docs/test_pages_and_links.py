@@ -6,7 +6,6 @@ import re
 import subprocess
 import sys
 from collections.abc import Iterator
-from importlib import import_module
 from pathlib import Path
 
 import pytest
@@ -89,17 +88,6 @@ def test_the_testing_page_names_existing_files() -> None:
 
     assert paths
     assert [path for path in paths if not (ROOT / path).exists()] == []
-
-
-@pytest.mark.parametrize("module", ["postroom.store", "postroom.broker", "postroom.diagnostics"])
-def test_optional_protocols_are_listed_under_their_module(module: str) -> None:
-    page = (DOCS / "guides/drivers.md").read_text()
-    section = page.partition(f"These are in `{module}`")[2].partition("\n#")[0]
-
-    protocols = set(re.findall(r"(?:\| |`, )`([A-Z]\w+)`", section))
-
-    assert protocols
-    assert all(hasattr(import_module(module), name) for name in protocols)
 
 
 def test_the_architecture_page_names_existing_files() -> None:

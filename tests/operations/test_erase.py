@@ -77,9 +77,9 @@ class Database:
         return await self.run(self.store.keep([Kept("billing", stored, outcome)]))
 
     async def read(self):
-        self.lanes = await self.store.lease(
-            "relay", routes={"default": True}, lease=DAY, renewal=DAY / 3
-        )
+        self.lanes = (
+            await self.store.lease("relay", routes={"default": True}, lease=DAY, renewal=DAY / 3)
+        ).lanes
         return await self.store.read(self.lanes, limit=99, per_lane=99, max_bytes=10**6)
 
     async def settle(self, rows, outcome):

@@ -205,7 +205,9 @@ async def start(app, *keys, **fields):
 
 
 async def hand_over(app):
-    lanes = await app.store.lease("w", routes={ROUTE: True}, lease=1000 * MINUTE, renewal=MINUTE)
+    lanes = (
+        await app.store.lease("w", routes={ROUTE: True}, lease=1000 * MINUTE, renewal=MINUTE)
+    ).lanes
     (entry,) = await app.store.find(Query(ids=["m0"]), limit=1)
     lane = next(lane for lane in lanes if lane.number == entry.lane)
     assert await app.store.hand_over([HandOver(entry, "w", lane)], lease=MINUTE)
@@ -439,7 +441,9 @@ async def test_the_backlog_by_type_counts_each_state(jobs):  # noqa: F811
         await app.store.migrate()
         for task in (app.long, app.long, app.long, app.quick):
             defer(app, task, "name", key="k")
-        lanes = await app.store.lease("w", routes={ROUTE: True}, lease=MINUTE, renewal=MINUTE)
+        lanes = (
+            await app.store.lease("w", routes={ROUTE: True}, lease=MINUTE, renewal=MINUTE)
+        ).lanes
         head, held, *_ = await rows(app)
         lane = next(lane for lane in lanes if lane.number == head.lane)
         await app.store.hand_over([HandOver(head, "w", lane)], lease=MINUTE)

@@ -20,7 +20,7 @@ from tests.compat.instance import transactions
 from tests.operations.system import ACTOR, DAY
 from tests.support.postgresql import database
 from tests.support.servers import needed, postgresql_servers
-from tests.support.timelines import consumer_in, kinds, minimal_store, own_consumer, states, write
+from tests.support.timelines import consumer_in, kinds, own_consumer, states, write
 from tests.support.waiting import until
 
 SOON = timedelta(milliseconds=1)
@@ -35,13 +35,9 @@ def ids(found):
     return [one.message.id for one in found.entries]
 
 
-@pytest.fixture(params=["built in", "third party"])
-def operations(request, system):
-    if request.param == "built in":
-        return system.operations
-    store = minimal_store(system.postroom.store)
-    brokers = system.postroom.brokers
-    return Operations(Postroom(system.postroom.settings, store=store, brokers=brokers))
+@pytest.fixture
+def operations(system):
+    return system.operations
 
 
 async def test_filters(system, operations):

@@ -15,6 +15,7 @@ from postroom.message import State
 from postroom.relay import Relay
 from postroom.retry import Backoff
 from postroom.store import Store
+from postroom.store.finding_work import WaitResult
 from postroom.stores.sqlite import SqliteStore
 from postroom.testing.scripted import ScriptedBroker
 from tests.relay.conftest import Stage, note, notes
@@ -169,6 +170,9 @@ async def test_run_raises_what_waiting_cannot_cure(stage: Stage) -> None:
 @Store.register  # isinstance ignores __getattr__
 class Flaky:
     """A store whose settlement fails, or waits, when the test says so."""
+
+    watched = False
+    last_wait = WaitResult.COMMIT
 
     def __init__(self, store: Store) -> None:
         self._store = store

@@ -215,7 +215,9 @@ async def test_idle_routes_do_not_read(process):
 @pytest.mark.parametrize("store_url", needed(mysql_servers(), "MySQL"), indirect=True)
 async def test_a_held_row_makes_only_its_own_route_sweep(process):
     store, minute = process.store, timedelta(minutes=1)
-    lanes = await store.lease("r", routes={"a": True, "b": True}, lease=minute, renewal=minute)
+    lanes = (
+        await store.lease("r", routes={"a": True, "b": True}, lease=minute, renewal=minute)
+    ).lanes
     await process.commit("a", key="k")
 
     await store.hold(lanes, await store.read(lanes, limit=1, per_lane=1, max_bytes=999))

@@ -12,20 +12,15 @@ from postroom.stores.memory import MemoryStore
 from postroom.stores.sqlite import SqliteStore
 from postroom.testing.conformance.stage import Run
 from postroom.testing.conformance.store_suite import StoreSuite
-from tests.stores.backlog_ages import BacklogAgeTests
 from tests.stores.concurrent_prunes import ConcurrentPruneTests
 from tests.stores.listing import ListTests
-from tests.stores.replay_marks import ReplayMarkTests
-from tests.stores.resolved_dead_rows import IdleDeadRowTests, ResolvedDeadRowTests
+from tests.stores.resolved_dead_rows import IdleDeadRowTests
 from tests.stores.several_waiters import SeveralWaiterTests
 
 
 class TestSqliteStore(
-    BacklogAgeTests,
     ConcurrentPruneTests,
     ListTests,
-    ReplayMarkTests,
-    ResolvedDeadRowTests,
     IdleDeadRowTests,
     SeveralWaiterTests,
     StoreSuite,
@@ -54,10 +49,7 @@ class TestSqliteStore(
 
 
 class TestMemoryStore(
-    BacklogAgeTests,
     ListTests,
-    ReplayMarkTests,
-    ResolvedDeadRowTests,
     SeveralWaiterTests,
     StoreSuite,
 ):

@@ -133,7 +133,7 @@ async def test_a_message_is_put_once(store: MemoryStore) -> None:
 async def test_what_somebody_is_cancelling_is_not_sent_meanwhile() -> None:
     clock = ManualClock()
     store = MemoryStore(clock=clock)
-    lanes = await store.lease("relay", routes={"default": True}, lease=LONG, renewal=LONG)
+    lanes = (await store.lease("relay", routes={"default": True}, lease=LONG, renewal=LONG)).lanes
     later = Message(type="t", payload=b"", deliver_at=clock.now() + timedelta(seconds=1))
     with store.begin() as transaction:
         transaction.run(store.insert([Addressed("default", later)]))

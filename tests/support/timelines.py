@@ -1,17 +1,8 @@
 """Consumers with a database of their own, and the timelines of their messages."""
 
-from types import SimpleNamespace
-
 from postroom import Consumer
 from postroom.connections import run, sqlite3_transactions
-from postroom.store import Store
 from postroom.stores.sqlite import SqliteStore
-
-
-def minimal_store(store):
-    """Return a store that has only the required members."""
-    names = [name for name in dir(Store) if not name.startswith("_")]
-    return SimpleNamespace(**{name: getattr(store, name) for name in names})
 
 
 def kinds(timeline):

@@ -554,9 +554,9 @@ async def test_a_handover_of_many_calls_takes_two_statements(jobs, monkeypatch):
         await app.store.migrate()
         for _ in range(5):
             defer(app, app.long, "long")
-        granted = await app.store.lease(
-            "w", routes={"inbox:tasks": True}, lease=lease, renewal=lease / 3
-        )
+        granted = (
+            await app.store.lease("w", routes={"inbox:tasks": True}, lease=lease, renewal=lease / 3)
+        ).lanes
         lanes = {lane.number: lane for lane in granted}
         calls = [HandOver(row, "w", lanes[row.lane]) for row in await rows(app, State.READY)]
 

@@ -18,8 +18,7 @@ from postroom.checks.takeovers import awaited_move, moved_handlers
 from postroom.consumer import Consumer
 from postroom.errors import StoreError, StoreUnavailable
 from postroom.relay.pauses import PauseState
-from postroom.store import MAX_PAUSE_REASON, Pause, Store, inbox_route
-from postroom.store.optional import Abilities
+from postroom.store import MAX_PAUSE_REASON, Pause, Store, inbox_route, pauses_by_route
 
 _POLL = timedelta(seconds=1)
 _ACTOR = "postroom"
@@ -50,7 +49,7 @@ class MoveGate:
         """Return when the consumer may start."""
         name, store = self._consumer.name, self._consumer.store
         try:
-            while isinstance(store, Store) and not await self._may_start(store):  # noqa: ASYNC110
+            while not await self._may_start(store):  # noqa: ASYNC110
                 await asyncio.sleep(_POLL.total_seconds())
         except asyncio.CancelledError:
             if self._is_reported:
@@ -75,10 +74,8 @@ class MoveGate:
         return may_start
 
     async def _check(self, store: Store) -> bool:
-        abilities, consumer = Abilities(store), self._consumer
-        if abilities.pausable is None:
-            return True
-        if self._waiting_since is not None and self._route in await abilities.pauses():
+        consumer = self._consumer
+        if self._waiting_since is not None and self._route in await pauses_by_route(store):
             return False
         if old_code := await moved_handlers(store, consumer):
             reason: str | None = f"{old_code.problem}; {old_code.fix}"
@@ -96,7 +93,7 @@ class MoveGate:
         now = await store.now()
         stored_reason = reason.encode()[:MAX_PAUSE_REASON].decode(errors="ignore")
         with suppress(StoreError):  # it waits even so, and tries again
-            await abilities.pausable.pause(self._route, actor=_ACTOR, reason=stored_reason)
+            await store.pause(self._route, actor=_ACTOR, reason=stored_reason)
             if old_code:
                 return True  # it starts paused; its heartbeat tells a later move that it has run
         if self._waiting_since is None:

@@ -373,7 +373,7 @@ class Postroom(DeclaresTasks):
         if given is None:
             named = (consumer for consumer in self.consumers if consumer.name == DEFAULT_CONSUMER)
             return next(named, None) or self.consumer(DEFAULT_CONSUMER, broker=None)
-        if getattr(given.store, "url", None) != getattr(self.store, "url", None):
+        if given.store.url != self.store.url:
             raise SettingsError(
                 f"tasks are stored in this application's database, but consumer {given.name!r} "
                 "has another: leave out its `store`"
@@ -452,8 +452,7 @@ class Postroom(DeclaresTasks):
 
         If the consumer has its own store, that store is opened now and closed with this object.
         """
-        if isinstance(consumer.store, Store):
-            await self._resources.open_store(consumer.store)
+        await self._resources.open_store(consumer.store)
         return self._resources.configure(consumer)
 
     async def serve(self, *consumers: Consumer) -> None:
@@ -530,7 +529,7 @@ def require_unique_names(consumers: Iterable[Consumer]) -> None:
     for consumer in consumers:
         # The same name on another broker is allowed: that is how a consumer migrates. Without a
         # broker, it is allowed in another database.
-        database = None if consumer.broker else getattr(consumer.store, "url", None)
+        database = None if consumer.broker else consumer.store.url
         identity = (consumer.group, consumer.broker, database)
         if identity in seen:
             raise SettingsError(

@@ -26,8 +26,7 @@ from postroom.outbox import Outbox, SyncOutbox, put_count
 from postroom.retry import Backoff
 from postroom.route import DEFAULT_BROKER, Routes, introduce_routes
 from postroom.settings import Settings, require_broker
-from postroom.store import Store, Writer
-from postroom.store.external import unsupported
+from postroom.store import Store
 
 if TYPE_CHECKING:
     from postroom.checks.finding import Finding
@@ -42,7 +41,7 @@ _OPEN_BACKOFF = Backoff(initial=timedelta(seconds=0.5), maximum=timedelta(second
 class _OpenState:
     """What is open. Copies of `Resources` share it, because a test may start inside a lifespan."""
 
-    stores: list[Writer]
+    stores: list[Store]
     """Those that `open_store` must not open again."""
     loop: asyncio.AbstractEventLoop | None = None
     closing: AsyncExitStack = field(default_factory=AsyncExitStack)
@@ -88,7 +87,7 @@ class Resources:
         if self.name is not None:
             register_outbox(self.name, self.store)
         for route in self.routes.external:
-            reason = unsupported(self.store, route.name)
+            reason = self.store.external_refusal(route.name)
             if reason:
                 raise SettingsError(reason)
         self.database: Database | None = None

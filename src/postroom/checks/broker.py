@@ -18,6 +18,7 @@ from postroom.errors import BrokerUnavailable, ListingUnavailable, SettingsError
 from postroom.message import Limits, made_at
 from postroom.route import DEFAULT_BROKER, Routes
 from postroom.settings import Retention, Settings, resolve_sqlite_url
+from postroom.store import Store
 
 _MAX_SCANNED = 1000
 """RabbitMQ has to read all dead letters of a group to find the oldest."""
@@ -143,9 +144,9 @@ async def old_letters(
                 )
 
 
-def missing_broker(settings: Settings, store: object, broker: Broker) -> Finding | None:
+def missing_broker(settings: Settings, store: Store, broker: Broker) -> Finding | None:
     """Report that a database server has no default broker: each machine would use its own file."""
-    if broker not in implicit_brokers or getattr(store, "name", "memory") in {"sqlite", "memory"}:
+    if broker not in implicit_brokers or store.name in {"sqlite", "memory"}:
         return None
     url = resolve_sqlite_url(settings.broker, Path.cwd())
     return Finding(
@@ -156,7 +157,7 @@ def missing_broker(settings: Settings, store: object, broker: Broker) -> Finding
     )
 
 
-def require_default_broker(settings: Settings, store: object, broker: Broker) -> None:
+def require_default_broker(settings: Settings, store: Store, broker: Broker) -> None:
     """Raise SettingsError for a `missing_broker`."""
     if finding := missing_broker(settings, store, broker):
         raise SettingsError(f"{finding.problem}; {finding.fix}")

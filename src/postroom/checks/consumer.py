@@ -28,7 +28,7 @@ from postroom.consumer.transactions.executor import Executor
 from postroom.errors import NoTransaction, PostroomError, StoreError, StoreUnavailable
 from postroom.events import Committed, Event
 from postroom.settings import Retention
-from postroom.store import Store, inbox_route
+from postroom.store import inbox_route
 
 SETTLED = timedelta(seconds=30)
 """How long an inbox row counts as recent."""
@@ -149,9 +149,7 @@ async def mismatch_after_commit(consumer: Consumer, effect: FirstEffect) -> Asyn
     # The row has the time at which its transaction began, however long the handler then ran.
     age = 0 if effect.began is None else consumer.clock.elapsed() - effect.began
     within = SETTLED + timedelta(seconds=age)
-    if isinstance(store, Store) and not await has_recent_activity(
-        store, consumer.name, within=within
-    ):
+    if not await has_recent_activity(store, consumer.name, within=within):
         yield Finding(about=f"consumer {consumer.name}", problem=MISMATCH, fix=MISMATCH_FIX)
 
 
@@ -161,7 +159,7 @@ async def at_start(
     """Yield the findings about a consumer that has just started."""
     store = consumer.store
     route, name = inbox_route(consumer.name), consumer.broker or ""
-    if isinstance(store, Store) and (old := await old_dead(store, retention, route)):
+    if old := await old_dead(store, retention, route):
         yield old
     if broker and (short := await broker_retention(name, broker, consumer.topics, retention)):
         yield short

@@ -31,7 +31,6 @@ from postroom.store.external import (
     RESTORED,
     STALL,
     VERIFIED_ONLY,
-    Replicating,
     Unverified,
 )
 
@@ -76,11 +75,7 @@ class Verifier:
         Verifies rows of any age, because Kafka may delete a record before its row is old.
         """
         store = self._store
-        if (
-            not isinstance(store, Replicating)
-            or store.verify_external is False
-            or not await store.has_publication()
-        ):
+        if store.verify_external is False or not await store.has_publication():
             return store, []
         # Read first, so that Kafka already has every row before it.
         horizon = await store.confirmed_horizon(actor=actor, dry_run=False)
@@ -108,7 +103,7 @@ class Verifier:
     ) -> Comparison:
         """Return the rows within these limits that Kafka lacks; mark the rest unless read-only."""
         store, comparison = self._store, Comparison()
-        if not isinstance(store, Replicating) or store.verify_external is False:
+        if store.verify_external is False:
             return comparison
         for rows in await store.unverified(last_seq=last_seq):
             try:
@@ -145,7 +140,7 @@ class Verifier:
         return cast("KafkaBroker", self._broker)
 
     async def _scan(
-        self, store: Replicating, broker: KafkaBroker, rows: Unverified, *, read_only: bool
+        self, store: Store, broker: KafkaBroker, rows: Unverified, *, read_only: bool
     ) -> list[int]:
         """Mark the rows that Kafka has, or if read-only, return their seqs."""
         unmarked: list[int] = []

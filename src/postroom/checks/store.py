@@ -18,11 +18,9 @@ from postroom.message import State
 from postroom.route import Routes
 from postroom.settings import Retention
 from postroom.store import InboxStatus, Query, Store
-from postroom.store.external import Replicating, ReplicationStatus, is_external
-from postroom.store.optional import Abilities
+from postroom.store.external import ReplicationStatus, is_external
 from postroom.stores.ddl import LATEST
 from postroom.stores.sql.migrations import ALEMBIC_GUIDE
-from postroom.stores.sql.store import SqlStore
 
 _MIN_FREE_BYTES = 16 * 2**20
 """The minimum free disk space: four times the size of a SQLite WAL at a checkpoint."""
@@ -96,8 +94,6 @@ async def unpruned(store: Store, retention: Retention) -> Finding | None:
 
 async def unpruned_inboxes(store: Store, retention: Retention) -> AsyncIterator[Finding]:
     """Warn of the inboxes with ids that a prune should have deleted some time ago."""
-    if not isinstance(store, SqlStore):
-        return
     # A scheduled `postroom prune` may be as late as `unpruned` allows for sent messages.
     delay = _PRUNE_DELAY if retention.automatic else max(2 * _PRUNE_DELAY, retention.sent)
     now = await store.now()
@@ -121,18 +117,15 @@ async def unpruned_inboxes(store: Store, retention: Retention) -> AsyncIterator[
         )
 
 
-async def _prunable_at(
-    store: SqlStore, moment: datetime, period: timedelta
-) -> dict[str, InboxStatus]:
-    inboxes = await store.inboxes_at(moment, window=period)
+async def _prunable_at(store: Store, moment: datetime, period: timedelta) -> dict[str, InboxStatus]:
+    inboxes = await store.inboxes(window=period, at=moment)
     return {inbox.consumer: inbox for inbox in inboxes if inbox.old_before is not None}
 
 
-async def server_findings(store: object, about: str = "store") -> AsyncIterator[Finding]:
+async def server_findings(store: Store, about: str = "store") -> AsyncIterator[Finding]:
     """Yield what endangers the order of messages, such as a sequence below its rows."""
-    if isinstance(store, SqlStore):
-        for problem in await store.server_problems():
-            yield from_driver(about, problem)
+    for problem in await store.server_problems():
+        yield from_driver(about, problem)
 
 
 async def clock_skew(about: str, store: Store) -> Finding | None:
@@ -155,7 +148,7 @@ async def clock_skew(about: str, store: Store) -> Finding | None:
 
 async def unmigrated(about: str, store: Store) -> Finding | None:
     """Report optional migrations that were not applied."""
-    if not (pending := await Abilities(store).pending_migrations()):
+    if not (pending := await store.pending_migrations()):
         return None
     effects = ", and ".join(
         filter(None, (_WITHOUT.get(name.partition("_")[2]) for name in pending))
@@ -165,17 +158,16 @@ async def unmigrated(about: str, store: Store) -> Finding | None:
         about=about,
         problem=f"it lacks migrations ({', '.join(pending)})"
         + (f", so {effects}" if effects else ""),
-        fix=revision if await _uses_alembic(store) else "run `postroom init` on it",
+        fix=revision if await store.uses_alembic() else "run `postroom init` on it",
         severity="warning",
     )
 
 
 async def worker_grants(about: str, store: Store) -> Finding | None:
     """Report a role that cannot record workers, although their tables exist."""
-    abilities = Abilities(store)
-    if abilities.worker_records is None or await abilities.worker_records.may_record_workers():
+    if await store.may_record_workers():
         return None
-    if any(name.endswith("_workers") for name in await abilities.pending_migrations()):
+    if any(name.endswith("_workers") for name in await store.pending_migrations()):
         return None
     return Finding(
         about=about,
@@ -188,7 +180,7 @@ async def worker_grants(about: str, store: Store) -> Finding | None:
 
 async def alembic(about: str, store: Store) -> Finding | None:
     """Point to the Alembic integration if the database has Alembic's version table."""
-    if not await _uses_alembic(store):
+    if not await store.uses_alembic():
         return None
     return Finding(
         about=about,
@@ -200,13 +192,10 @@ async def alembic(about: str, store: Store) -> Finding | None:
     )
 
 
-async def _uses_alembic(store: Store) -> bool:
-    return isinstance(store, SqlStore) and await store.uses_alembic()
-
-
 async def replication_status(store: Store, routes: Routes) -> ReplicationStatus | None:
     """Return the state of the connector; None without an external route or a publication."""
-    if isinstance(store, Replicating) and (routes.external or await store.has_publication()):
+    # In the memory store, an external route is an ordinary one.
+    if (routes.external and store.features.durable) or await store.has_publication():
         return await store.replication_status()
     return None
 

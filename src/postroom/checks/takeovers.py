@@ -26,7 +26,6 @@ from postroom.errors import StoreError, UnknownType
 from postroom.route import retyped, task_name, type_title
 from postroom.store import AuditRecord, Store
 from postroom.store.audit_reader import AuditReader
-from postroom.store.optional import Abilities
 from postroom.store.workers import TypeHistory, Worker
 
 MOVE, RETIRE, START_ANEW = "move", "retire", "start-anew"
@@ -206,7 +205,7 @@ async def moved_handlers(store: Store, consumer: Consumer) -> Finding | None:
     """Report that a starting worker has the code from before a recent move. Raises StoreError."""
     if not (moves := _moves_in(await store.audit(limit=_RECENT_RECORDS))):
         return None
-    workers = await Abilities(store).workers()
+    workers = await store.workers()
     histories = histories_by_consumer(workers).get(consumer.name, {})
     handlers, now = consumer.handlers.names(), await store.now()
     for name, move in moved_away(moves, consumer.name, histories).items():
@@ -276,7 +275,7 @@ async def unfinished_takeovers(
 ) -> list[Takeover]:
     """Return these consumers' takeovers that no move or resume has ended. Raises StoreError."""
     # A store need not be hashable.
-    workers = [(store, await Abilities(store).workers()) for store in stores]
+    workers = [(store, await store.workers()) for store in stores]
     homes = {worker.consumer: store for store, own in workers for worker in own}
     names = {consumer.name for consumer in consumers}
     everyone = [worker for _, own in workers for worker in own]
@@ -312,7 +311,7 @@ async def awaited_move(
     waiting_since: datetime | None,
 ) -> str | None:
     """Return why a consumer may not start yet, as the reason of a pause. Raises StoreError."""
-    name, workers = consumer.name, await Abilities(store).workers()
+    name, workers = consumer.name, await store.workers()
     resume = f"run `postroom resume {shell.quote(name)}`"
     for found in takeovers(workers, known, application):
         takeover = name in (found.old, found.new) and await _not_moved(store, found)

@@ -9,13 +9,8 @@ from postroom.app import Postroom
 from postroom.checks.finding import Finding
 from postroom.checks.published import Comparison, Verifier
 from postroom.errors import OperationError, SettingsError, StoreError
-from postroom.store.external import (
-    LOG_RECORD_HEADER,
-    OPT_OUT,
-    RESTORED,
-    Replicating,
-    ReplicationSource,
-)
+from postroom.store import Store
+from postroom.store.external import LOG_RECORD_HEADER, OPT_OUT, RESTORED, ReplicationSource
 
 PASSWORD = "${env:DEBEZIUM_PASSWORD}"  # noqa: S105 - a reference that Kafka Connect resolves
 _POLL_INTERVAL = 0.25
@@ -30,16 +25,6 @@ _HEADERS = {
     "headers": "postroom-headers",
 }
 """The Kafka header of each column."""
-
-
-def replicating(postroom: Postroom) -> Replicating:
-    """Return the store. Raises SettingsError unless Debezium can read it."""
-    if not isinstance(postroom.store, Replicating):
-        raise SettingsError(
-            f"Debezium needs a PostgreSQL store, not {postroom.store.name}: set `store` in "
-            "postroom.toml, or POSTROOM_STORE"
-        )
-    return postroom.store
 
 
 def connector(source: ReplicationSource, outbox: str | None) -> dict[str, Any]:
@@ -185,7 +170,7 @@ def removal_sql(source: ReplicationSource, published: int) -> str:
 end $postroom$;"""  # noqa: S608
 
 
-async def wait_until_published(store: Replicating) -> None:
+async def wait_until_published(store: Store) -> None:
     """Return once the connector has confirmed everything that was committed before this call.
 
     Waits for a connector that is starting. Raises OperationError if it has skipped messages.
@@ -210,7 +195,7 @@ async def verify_published(postroom: Postroom, last_seq: int, *, actor: str) -> 
 
     Raises OperationError if the connector has skipped one.
     """
-    store = replicating(postroom)
+    store = postroom.store
     verifier = Verifier(postroom.store, postroom.routes, postroom.brokers, postroom.name)
     suspects: set[int] = set()
     read_only = False

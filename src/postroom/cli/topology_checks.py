@@ -78,7 +78,7 @@ async def stored_topics(
     try:
         for name in sorted({group.partition("@")[0] for group in groups}):
             store = stores.get(name)
-            if not isinstance(store, Store):
+            if store is None:
                 store = store_of(settings)
             async with asyncio.timeout(_STORE_SECONDS):
                 topics |= await _unhandled_topics(store, name)
@@ -117,9 +117,7 @@ async def warn_of_takeovers(consumers: Sequence[Consumer], application: Sequence
         with suppress(PostroomError, TimeoutError):
             async with asyncio.timeout(_STORE_SECONDS):
                 for store in stores:
-                    if isinstance(store, Store) and (
-                        (path := file_of(store)) is None or path.exists()
-                    ):
+                    if store.path is None or store.path.exists():
                         opened.push_async_callback(store.close)
                         await store.open()
                         usable.append(store)

@@ -44,7 +44,7 @@ from postroom.connections.sqlite import CLOSED
 from postroom.connections.steps import SavepointSql, savepoint_name
 from postroom.connections.transaction import JoinedTransaction
 from postroom.errors import NoTransaction
-from postroom.store import Writer, driver_of
+from postroom.store import Writer
 from postroom.store.statement import Executor, Statement
 
 _ITERATIONS = "scram_iterations"
@@ -261,7 +261,7 @@ async def mark_and_guard(
     store: Writer,
 ) -> CommitGuard | None:
     """Run the INSERT of one inbox row and mark the transaction; None if the row existed."""
-    if driver_of(store) != "postgresql":
+    if store.name != "postgresql":
         inserted = await joined.run(statement)
         return (
             await guard_transaction(joined, statement, repeat_insert, store) if inserted else None
@@ -281,7 +281,7 @@ async def guard_transaction(
 ) -> CommitGuard:
     """Mark a transaction that has run the statement; PostgreSQL blocks commits instead."""
     guard = CommitGuard(joined, statement, repeat_insert)
-    match driver_of(store):
+    match store.name:
         case "sqlite":
             guard.marker = await _mark_with_savepoint(joined, "postroom_marked")
         case "mysql":

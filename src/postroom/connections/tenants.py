@@ -11,6 +11,7 @@ from weakref import WeakKeyDictionary
 
 from postroom._internal.logs import get_logger
 from postroom.connections.detect import client_name, unwrapped
+from postroom.store import Writer
 
 _log = get_logger("postroom.outbox")
 
@@ -70,11 +71,11 @@ class TenantCheck:
 _checks: WeakKeyDictionary[object, TenantCheck] = WeakKeyDictionary()
 
 
-def register_outbox(name: str, store: object) -> None:
+def register_outbox(name: str, store: Writer) -> None:
     """Make the puts on this store check their connections against the other registered stores."""
     # A third party's store may have a URL of any form, and may not be hashable.
     with suppress(TypeError, ValueError):
-        if isinstance(url := getattr(store, "url", None), str):
+        if (url := store.url) is not None:
             _checks[store] = TenantCheck(name, url)
 
 

@@ -23,6 +23,7 @@ from postroom.outbox import (
     in_codec_thread,
     prepare_put,
 )
+from postroom.store import Writer
 from postroom.tracing import NO_SPAN, ProcessSpan
 
 
@@ -224,7 +225,7 @@ class AsyncCallContext(_BaseCallContext):
         return result
 
 
-def store_of_context(context: Any) -> object:
+def store_of_context(context: Any) -> Writer | None:
     """Return the store into which a handler's context puts."""
     outbox = context._call.outbox if isinstance(context, _BaseCallContext) else context.outbox  # noqa: SLF001
     encoder = getattr(outbox, "_encoder", None)  # a test may pass a mock

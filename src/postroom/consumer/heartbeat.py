@@ -33,13 +33,7 @@ from postroom.consumer.skip_advice import ENOUGH, Advice, skip_advice
 from postroom.consumer.type_history import type_histories
 from postroom.errors import StoreUnavailable
 from postroom.store import Store
-from postroom.store.workers import (
-    RecordsWorkers,
-    RunningAttempt,
-    TypeHistory,
-    Worker,
-    fingerprint,
-)
+from postroom.store.workers import RunningAttempt, TypeHistory, Worker, fingerprint
 
 _WorkerState = Literal["running", "stopping", "stopped"]
 _RUNNING_TICKS = 2
@@ -65,7 +59,7 @@ _POOLER_FIX = (
 class Heartbeat:
     """The heartbeat of one running consumer."""
 
-    def __init__(self, parts: SharedParts, store: RecordsWorkers) -> None:
+    def __init__(self, parts: SharedParts, store: Store) -> None:
         self._options = parts.options
         self._name = parts.name
         self._store = store
@@ -222,7 +216,7 @@ class Heartbeat:
 
     async def _ended_workers(self) -> list[str]:
         """From time to time, return the workers whose records can be deleted."""
-        if time.monotonic() < self._cleanup_at or not isinstance(self._store, Store):
+        if time.monotonic() < self._cleanup_at:
             return []
         self._cleanup_at = time.monotonic() + _KEEP_ENDED.total_seconds()
         workers = await self._store.workers()

@@ -30,7 +30,7 @@ from postroom.ids import Ids, Rule, native, own
 from postroom.message import Limits, Message
 from postroom.retry import DEFAULT_RETRY, SHORT_RETRY, Backoff, RetryPolicy
 from postroom.route import DEFAULT_BROKER, Routes, reaches_twice
-from postroom.store import HandlerChecks, TokenBuckets, Writer
+from postroom.store import Store
 
 Mode = Literal["direct", "store-first", "broker"]
 Begin = Callable[[], AbstractContextManager[Any] | AbstractAsyncContextManager[Any]]
@@ -40,7 +40,7 @@ class ConsumerArguments(TypedDict, total=False):
     """The options of `Consumer`, as `Postroom.consumer` takes them."""
 
     begin: Begin
-    store: Writer
+    store: Store
     broker: str | None
     source: Source
     mode: Mode
@@ -87,7 +87,7 @@ class ConsumerOptions:
     """Returns a context manager that yields a connection or session in an open transaction, commits
     on exit and rolls back on an error: `engine.begin`, `sessionmaker.begin`, their async forms, or
     `sqlite3_transactions(path)`."""
-    store: Writer
+    store: Store
     """The store that holds the inbox; it must be the database that `begin` opens."""
     broker: str | None = DEFAULT_BROKER
     """The name in the settings of the broker to consume from. None for a consumer that receives
@@ -254,18 +254,6 @@ class ConsumerOptions:
             )
         return needed
 
-    def _check_store(self) -> None:
-        for option, is_used, protocol in (
-            ("transaction=False", self.handlers.has_calls, HandlerChecks),
-            ("inbox=False", self.handlers.skips_inbox, HandlerChecks),
-            ("rate_limit", self.rate_limit is not None, TokenBuckets),
-        ):
-            if is_used and not isinstance(self.store, protocol):
-                raise SettingsError(
-                    f"consumer {self.name}: {option} needs a store that implements "
-                    f"{protocol.__name__}; upgrade the driver of {type(self.store).__name__}"
-                )
-
     def _check_routes(self) -> None:
         """Reject options with which a broker's copy of a local message could be handled too."""
         route = next(
@@ -293,7 +281,6 @@ class ConsumerOptions:
                 f"consumer {self.name} has no handlers; register some with .on(), and import "
                 "their module"
             )
-        self._check_store()
         if self.versions is not None and self.key_from is None:
             require_one_key_field(self.name, self.handlers.registrations)
         for task in self.handlers.tasks.values():

@@ -10,7 +10,7 @@ from postroom.consumer.failures import warning
 from postroom.consumer.options import ConsumerOptions
 from postroom.errors import StoreError, StoreUnavailable
 from postroom.relay.pauses import PauseState
-from postroom.store import Pausable, Pause, inbox_route
+from postroom.store import Pause, inbox_route
 
 _FIX = "open its store, and let that role select from postroom_lane and postroom_schema"
 
@@ -41,8 +41,6 @@ class ConsumerPause(PauseState):
     async def read(self) -> str | None:
         """Read the pause now; return the reason if the store is unavailable."""
         store = self._options.store
-        if not isinstance(store, Pausable):
-            return None
         try:
             async with self._reading:  # a slow, older result must not replace a newer one
                 self.update(await store.pauses())

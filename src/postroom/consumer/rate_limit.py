@@ -17,7 +17,7 @@ from postroom._internal.clock import check_span
 from postroom._internal.durations import Duration, convert_durations, duration
 from postroom._internal.tasks import wait_at_most
 from postroom.errors import SettingsError
-from postroom.store import TokenBuckets
+from postroom.store import Store
 
 _DEFAULT_BURST = timedelta(milliseconds=50)
 """Makes up for late timers and round trips at high rates."""
@@ -68,7 +68,7 @@ class RateLimit:
 class RateLimiter:
     """Reserves a few tokens at a time, and hands each out when it is due."""
 
-    def __init__(self, store: TokenBuckets, consumer: str, limit: RateLimit) -> None:
+    def __init__(self, store: Store, consumer: str, limit: RateLimit) -> None:
         self._store = store
         self._consumer = consumer
         self._interval = limit.per / limit.count

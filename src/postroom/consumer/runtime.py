@@ -25,7 +25,6 @@ from postroom.consumer.result import Result
 from postroom.consumer.scheduler import Scheduler
 from postroom.consumer.stored.messages import StoredMessages, wait_for_stored_messages
 from postroom.consumer.stored.reidentification import Reidentification
-from postroom.store.workers import RecordsWorkers
 
 _STOP_TIMEOUT = 3.0
 """Seconds that a cancelled consumer has to finish a stop that was already under way."""
@@ -99,8 +98,7 @@ class Runtime:
         running_handlers.set(self._parts.running.handlers)
         emit(events.ConsumerStarted(consumer=options.name, topics=options.topics))
         ended_by: str | None = None
-        store = options.store
-        heartbeat = Heartbeat(self._parts, store) if isinstance(store, RecordsWorkers) else None
+        heartbeat = Heartbeat(self._parts, options.store)
         # Outside the task group, because handlers outlast it.
         supervising = asyncio.create_task(self._supervise(heartbeat))
         try:
@@ -132,8 +130,7 @@ class Runtime:
                 cancel_until_done(supervising)
                 await asyncio.wait((supervising,))
                 await self._parts.crash_loops.close()
-                if heartbeat is not None:
-                    await heartbeat.send_last()
+                await heartbeat.send_last()
                 # A thread may still be waiting for a connection; do not block the event loop.
                 await asyncio.to_thread(self.close)
             finally:
@@ -145,15 +142,14 @@ class Runtime:
         self._database.executor.close()
         self._parts.attempts.calls.close()
 
-    async def _supervise(self, heartbeat: Heartbeat | None) -> None:
+    async def _supervise(self, heartbeat: Heartbeat) -> None:
         """Record and bound the running attempts, until cancelled."""
         parts = self._parts
         async with task_group() as group:
             group.create_task(parts.stopper.enforce_limits())
             group.create_task(parts.running.release_idle_connections())
-            if heartbeat is not None:
-                group.create_task(heartbeat.run())
-                group.create_task(parts.cancellations.watch())
+            group.create_task(heartbeat.run())
+            group.create_task(parts.cancellations.watch())
             await self._stop.wait()
             parts.running.is_stopping = True
             await asyncio.sleep(parts.running.tick / 2)  # quick ones reset their own counts

@@ -19,7 +19,6 @@ from collections.abc import Sequence
 from contextlib import suppress
 from dataclasses import replace
 from datetime import datetime, timedelta
-from typing import Protocol, cast
 
 from postroom._internal.tasks import wait_at_most
 from postroom._observers import Observers
@@ -32,9 +31,8 @@ from postroom.errors import SchemaMismatch, SettingsError, StoreError, StoreUnav
 from postroom.events import Warned
 from postroom.message import Entry, State
 from postroom.schedule import MISSED_AFTER, DueTicks, Schedule
-from postroom.store import Kept, Pausable, Pause, Query, Store, inbox_route, periodic_route
-from postroom.store.optional import Abilities
-from postroom.store.tasks import RunsTasks, ScheduleRecord
+from postroom.store import Kept, Pause, Query, Store, inbox_route, periodic_route
+from postroom.store.tasks import ScheduleRecord
 from postroom.store.workers import Worker
 
 _SHORTEST_WAIT = timedelta(milliseconds=10)
@@ -50,10 +48,6 @@ _REMOVED_AFTER = timedelta(days=1)
 _COMPARE_EVERY = timedelta(minutes=10)
 """How often the other workers are read, to find another service with the same task."""
 _NO_TICKS = DueTicks([], [])
-
-
-class TaskStore(Store, RunsTasks, Protocol):
-    """The store of a consumer with periodic tasks."""
 
 
 class Scheduler:
@@ -93,8 +87,6 @@ class Scheduler:
     async def catch_up(self) -> None:
         """Put all ticks that are due now; raises StoreUnavailable."""
         store = self._options.store
-        if not isinstance(store, Store):
-            return
         self._waits_for_runs = False  # there is no later chance to put them
         try:
             now = await store.now()
@@ -107,9 +99,7 @@ class Scheduler:
 
     async def step(self, now: datetime | None = None) -> timedelta:
         """Put ticks that are due; return the time until the next step, zero after a change."""
-        store = cast("TaskStore", self._options.store)
-        if not all(isinstance(store, contract) for contract in (RunsTasks, Store)):
-            return _LONGEST_WAIT
+        store = self._options.store
         records = {
             record.name: record
             for record in await store.schedules()
@@ -128,12 +118,12 @@ class Scheduler:
                 await store.advance_schedule(retired, (), ())
         if self._periodic and (not self._compared_at or now - self._compared_at > _COMPARE_EVERY):
             self._compared_at = now
-            self._warn_of_other_services(await Abilities(store).workers())
+            self._warn_of_other_services(await store.workers())
         return wait
 
     async def _advance(
         self,
-        store: TaskStore,
+        store: Store,
         rules: TaskRules,
         schedule: Schedule,
         record: ScheduleRecord | None,
@@ -181,10 +171,10 @@ class Scheduler:
             return timedelta(0)
         return _LONGEST_WAIT if next_tick is None else next_tick - now
 
-    async def _keep_pause(self, store: TaskStore, rules: TaskRules) -> None:
+    async def _keep_pause(self, store: Store, rules: TaskRules) -> None:
         """A new task with the same function name has renamed this one, which must stay paused."""
         consumer = self._options.name
-        if rules.short_name != rules.name and isinstance(store, Pausable):
+        if rules.short_name != rules.name:
             pause = await pause_of(store, consumer, rules.short_name)
             if pause is not None:
                 route = periodic_route(consumer, rules.name)
@@ -192,7 +182,7 @@ class Scheduler:
 
     async def _replace_schedule(
         self,
-        store: RunsTasks,
+        store: Store,
         rules: TaskRules,
         schedule: Schedule,
         record: ScheduleRecord,
@@ -211,7 +201,7 @@ class Scheduler:
 
     async def _write(
         self,
-        store: RunsTasks,
+        store: Store,
         rules: TaskRules,
         schedule: Schedule,
         record: ScheduleRecord,
@@ -280,7 +270,7 @@ def skip_warning(consumer: str, task: str, skipped: Sequence[datetime]) -> Warne
 
 async def pause_of(store: Store, consumer: str, task: str) -> Pause | None:
     """Return an operator's pause of a periodic task."""
-    pauses = await store.pauses() if isinstance(store, Pausable) else ()
+    pauses = await store.pauses()
     route = periodic_route(consumer, task)
     return next((pause for pause in pauses if pause.route == route), None)
 
@@ -295,7 +285,7 @@ async def unfinished_tick(store: Store, record: ScheduleRecord) -> Entry | None:
 
 
 async def _keep_declared(
-    store: RunsTasks, schedule: Schedule, record: ScheduleRecord, now: datetime
+    store: Store, schedule: Schedule, record: ScheduleRecord, now: datetime
 ) -> None:
     """Move `next_tick` on while ticks wait, or a process without the task would retire it."""
     if record.next_tick is None or record.next_tick <= now:

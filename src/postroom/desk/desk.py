@@ -11,9 +11,8 @@ from postroom._observers import Observers
 from postroom.desk.running_rows import refusal, running_rows
 from postroom.events import DeskActed, Observer
 from postroom.message import State
-from postroom.store import Query, Store, consumer_of
-from postroom.store.optional import Abilities
-from postroom.store.store_extensions import IDLE_INTERVALS
+from postroom.store import IDLE_INTERVALS, Query, Store, consumer_of
+from postroom.store.cancellations import clear_cancelled, maybe_cancelled
 
 
 class Desk:
@@ -29,7 +28,6 @@ class Desk:
     ) -> None:
         """Operate on `store`, and record changes under the name `actor`."""
         self._store = store
-        self._abilities = Abilities(store)
         self._actor = actor
         self._observers = Observers(observers)
 
@@ -50,11 +48,11 @@ class Desk:
         if consumer_of(query.route or "") is None:
             states.discard(State.READY)
         await self._refuse_running(query, states)
-        cancelled = {} if dry_run else await self._abilities.maybe_cancelled(query, limit)
+        cancelled = {} if dry_run else await maybe_cancelled(self._store, query, limit)
         count = await self._store.discard(query, limit=limit, actor=self._actor, dry_run=dry_run)
         if query.states or count < limit:  # or rows in other states may have used up the limit
             for consumer, ids in cancelled.items():  # their inbox rows now keep them from running
-                await self._abilities.clear_cancellations(consumer, ids)
+                await clear_cancelled(self._store, consumer, ids)
         return self._done("discard", count, dry_run=dry_run)
 
     async def _refuse_running(self, query: Query, states: set[State]) -> None:
@@ -128,19 +126,19 @@ class Desk:
         """Return cutoffs for handlers with `inbox=False`, whose work no inbox row shows."""
         store = self._store
         now = await store.now()
-        consumers = await self._abilities.consumers_with_state(before=now - retention)
+        consumers = await self._store.consumers_with_state(before=now - retention)
         longer = await longer_retentions(store, consumers, than=retention)
         cutoffs: dict[str, datetime | None] = {}
         for name in consumers:
             window = longer.get(name, retention)
             if inbox_cutoffs.get(name) is not None:
                 continue
-            newest = await self._abilities.last_version_change(name, before=now)
+            newest = await self._store.last_version_change(name, before=now)
             has_ids = name in inbox_cutoffs
             if not has_ids and (newest is None or await self._is_drained(name, now - window)):
                 cutoffs[name] = now - window
             elif newest is not None:
-                cutoffs[name] = await _start_of_activity(self._abilities, name, newest, window)
+                cutoffs[name] = await _start_of_activity(self._store, name, newest, window)
         return cutoffs
 
     async def _is_drained(self, consumer: str, before: datetime) -> bool:
@@ -149,15 +147,11 @@ class Desk:
         return False
 
     async def record(self, action: str, *, detail: str, count: int) -> None:
-        """Audit a change that was made outside the store, such as to a broker's dead letters.
-
-        Raises StoreError if the store is not an `AuditWriter`.
-        """
+        """Audit a change that was made outside the store, such as to a broker's dead letters."""
         if not count:
             return
         self._observers.emit(DeskActed(action=action, count=count))
-        store = self._abilities.require_audit_writer()
-        await store.record(action, actor=self._actor, detail=detail, count=count)
+        await self._store.record(action, actor=self._actor, detail=detail, count=count)
 
     def _done(self, action: str, count: int, *, dry_run: bool) -> int:
         if count and not dry_run:
@@ -166,13 +160,13 @@ class Desk:
 
 
 async def _start_of_activity(
-    abilities: Abilities, consumer: str, newest: datetime, window: timedelta
+    store: Store, consumer: str, newest: datetime, window: timedelta
 ) -> datetime | None:
     """Return the time since which the key versions show `window` of active time, if they do."""
     moment = newest
     for _ in range(IDLE_INTERVALS):
         before = moment - window / IDLE_INTERVALS
-        earlier = await abilities.last_version_change(consumer, before=before)
+        earlier = await store.last_version_change(consumer, before=before)
         if earlier is None:
             return None
         moment = earlier
@@ -183,6 +177,5 @@ async def longer_retentions(
     store: Store, consumers: Iterable[str], *, than: timedelta
 ) -> dict[str, timedelta]:
     """Return the recorded inbox retentions of these consumers that exceed `than`."""
-    abilities = Abilities(store)
-    recorded = {consumer: await abilities.retention_of(consumer) for consumer in consumers}
+    recorded = {consumer: await store.retention_of(consumer) for consumer in consumers}
     return {consumer: period for consumer, period in recorded.items() if period and period > than}

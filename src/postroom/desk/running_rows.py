@@ -7,7 +7,6 @@ from postroom._printable import printable
 from postroom.errors import InvalidOperation
 from postroom.message import Entry, State
 from postroom.store import Query, Store, inbox_route
-from postroom.store.optional import Abilities
 from postroom.store.reserved_rows import AWAITS_PEER
 from postroom.store.workers import running_in
 
@@ -31,7 +30,7 @@ async def running_rows(store: Store, query: Query) -> list[Entry]:
     states = [state for state in query.states if state in {State.READY, State.WAITING}]
     listed = {
         (inbox_route(worker.consumer), attempt.message_id)
-        for worker in (await Abilities(store).workers() if states else ())
+        for worker in (await store.workers() if states else ())
         for attempt in worker.running
         if worker.is_alive and (not query.ids or attempt.message_id in query.ids)
     }

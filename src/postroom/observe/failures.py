@@ -15,7 +15,7 @@ from postroom import events
 from postroom._internal.redact import without_credentials
 from postroom._internal.tasks import wait_at_most
 from postroom.errors import StoreUnavailable
-from postroom.store import Failure, FailureLog, Store, Writer, inbox_route
+from postroom.store import Failure, Store, inbox_route
 from postroom.store.reserved_rows import notes_id
 
 _MAX_QUEUED = 10_000
@@ -47,10 +47,9 @@ class FailureRecorder:
         self._queues: dict[int, _Queue] = {}
         """By the identity of the store."""
 
-    def add_consumer(self, name: str, store: Writer) -> None:
-        """Record this consumer's failures in its own store, if that is more than a `Writer`."""
-        if isinstance(store, Store):
-            self._stores[name] = store
+    def add_consumer(self, name: str, store: Store) -> None:
+        """Record this consumer's failures in its own store."""
+        self._stores[name] = store
 
     def __call__(self, event: events.Event) -> None:
         """Queue the event if it is a failure."""
@@ -105,7 +104,6 @@ class _Queue:
 
     def __init__(self, store: Store, warn: Callable[[events.Warned], None]) -> None:
         self._store = store
-        self._log = store if isinstance(store, FailureLog) else None
         self._warn = warn
         self._warned = False
         self._last_at = datetime.min.replace(tzinfo=UTC)
@@ -114,14 +112,12 @@ class _Queue:
         self._closing = asyncio.Event()
 
     def add(self, failure: Failure) -> None:
-        if self._log is None:
-            return
         if len(self._queued) >= _MAX_QUEUED:
             self._report(f"{_MAX_QUEUED} are waiting for the database", "check that it is up")
             return
         self._queued.append((failure, time.monotonic()))
         if self._task is None or self._task.done():
-            self._task = asyncio.create_task(self._drain(self._log), name="record failures")
+            self._task = asyncio.create_task(self._drain(), name="record failures")
 
     async def close(self) -> None:
         self._closing.set()
@@ -129,14 +125,14 @@ class _Queue:
             with suppress(TimeoutError):
                 await asyncio.wait_for(self._task, _CLOSE_TIMEOUT)
 
-    async def _drain(self, log: FailureLog) -> None:
+    async def _drain(self) -> None:
         while self._queued:
             if len(self._queued) < _BATCH and self._queued[-1][0].outcome == "note":
                 # Every webhook has a note; a transaction for each would slow the sender.
                 await wait_at_most(self._closing.wait(), _NOTE_DELAY)
             last_try = self._closing.is_set()
             try:
-                await self._write(log)
+                await self._write()
             except StoreUnavailable:
                 pass  # the relay or consumer reports the outage
             except Exception as error:  # noqa: BLE001 - no error may reach the relay
@@ -148,7 +144,7 @@ class _Queue:
                 return
             await wait_at_most(self._closing.wait(), _RETRY_DELAY)
 
-    async def _write(self, log: FailureLog) -> None:
+    async def _write(self) -> None:
         # Use the store's clock, which also dates the message's rows.
         now, elapsed = await self._store.now(), time.monotonic()
         batch = []
@@ -156,7 +152,7 @@ class _Queue:
             # A slow reply to `now` must not date a failure before the previous batch.
             at = max(now - timedelta(seconds=elapsed - queued_at), min(self._last_at, now))
             batch.append(replace(failure, at=at))
-        await log.record_failures(batch)
+        await self._store.record_failures(batch)
         self._last_at = batch[-1].at
         del self._queued[: len(batch)]
 

@@ -18,8 +18,7 @@ from typing import NamedTuple
 
 from postroom._internal.clock import aligned
 from postroom.errors import StoreError
-from postroom.store import FailureLog, Store, Writer
-from postroom.store.optional import Abilities
+from postroom.store import Store
 from postroom.store.reserved_rows import StallReport, stalls_id
 
 WATCH = 6.0
@@ -39,16 +38,14 @@ class Stall(NamedTuple):
     """For how long its slowest handler has been running."""
 
 
-async def report_stalls(store: Writer, consumer: str, current: Callable[[], Stall]) -> None:
+async def report_stalls(store: Store, consumer: str, current: Callable[[], Stall]) -> None:
     """Record the consumer's stalls until cancelled; one that lasts under a tick is left out."""
-    if not (isinstance(store, Store) and isinstance(store, FailureLog)):
-        return
     process, previous = token_hex(4), Stall()
     written_at: float | None = None
 
     async def write(stall: Stall) -> None:
         with suppress(Exception):  # no error may reach the consumer
-            if (database := _sqlite_file(store)) is not None:
+            if (database := store.path) is not None:
                 await asyncio.to_thread(_write_file, database, process, consumer, stall)
                 return
             now = (await store.now()).timestamp()
@@ -77,7 +74,7 @@ async def report_stalls(store: Writer, consumer: str, current: Callable[[], Stal
 async def read_stalls(store: Store, consumers: Iterable[str]) -> dict[str, Stall]:
     """Return the worst current report of each of these consumers, and of any other it finds."""
     stalls = dict.fromkeys(consumers, Stall())
-    if (database := _sqlite_file(store)) is not None:
+    if (database := store.path) is not None:
         reports = await asyncio.to_thread(_read_files, database)
     else:
         reports = [(name, stall) for name in stalls for stall in await _read_rows(store, name)]
@@ -91,16 +88,12 @@ async def _read_rows(store: Store, consumer: str) -> Iterable[Stall]:
     stalls = {}
     # The history is optional, and so is the right to read it.
     with suppress(StoreError, ValueError, TypeError):
-        rows = await Abilities(store).failures(stalls_id(consumer))
+        rows = await store.failures(stalls_id(consumer))
         now = (await store.now()).timestamp() if rows else 0
         for report in map(StallReport.of, rows):
             if abs(now - report.timestamp) < _LIFETIME:
                 stalls[report.process] = Stall(report.pause_reason, report.handler_seconds)
     return stalls.values()
-
-
-def _sqlite_file(store: Store) -> Path | None:
-    return getattr(store, "path", None) if store.name == "sqlite" else None
 
 
 def _directory(database: Path) -> Path:

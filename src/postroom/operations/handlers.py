@@ -111,11 +111,7 @@ async def _backlog(database: Database, route: str) -> tuple[Counter[str], bool]:
     is_complete = True
     for state in UNSENT:
         query = Query(states=(state,), route=route)
-        if (store := database.abilities.browsable) is not None:
-            types = await store.types(query, limit=MAX_COUNTED)
-        else:
-            rows = await database.store.find(query, limit=MAX_COUNTED)
-            types = [row.message.type for row in rows]
+        types = await database.store.types(query, limit=MAX_COUNTED)
         counts.update(types)
         is_complete &= len(types) < MAX_COUNTED
     return counts, is_complete
@@ -125,7 +121,7 @@ async def _error(sources: Sources, database: Database, consumer: str, stats: Han
     if stats.last_failed_id is None:
         return stats.last_error
     try:
-        failures = await database.abilities.failures(stats.last_failed_id)
+        failures = await database.store.failures(stats.last_failed_id)
     except StoreError as error:
         message = f"the failed attempts in {database.title} could not be read: {error.reason}"
         sources.warn("not_readable", message)

@@ -12,12 +12,10 @@ from postroom._internal.clock import to_micros
 from postroom.consumer import Consumer
 from postroom.consumer.type_history import INBOX_PRECISION
 from postroom.operations.sources import Database, Sources
-from postroom.store import AuditRecord, Store, consumer_of
+from postroom.store import POSITIONS_KEPT, AuditRecord, Store, consumer_of
 from postroom.store.audit_reader import AuditReader
-from postroom.store.optional import Abilities
 from postroom.store.reconciling import SentRow
 from postroom.store.reserved_rows import PruneRecord
-from postroom.store.store_extensions import POSITIONS_KEPT
 
 _NEVER = datetime(1970, 1, 1, tzinfo=UTC)
 
@@ -61,8 +59,7 @@ class AuditHistory:
         self.replays = Replays()
         self.replays_without_positions = Replays()
         """Those whose audit record lacks `POSITIONS_KEPT`, as for a role without the grant."""
-        self.abilities = Abilities(store)
-        self._store = store
+        self.store = store
         self._audit = AuditReader(store)
         self._inbox_cutoffs: dict[str, datetime] = {}
         """The latest cutoff of a prune, by consumer; the empty name stands for all consumers."""
@@ -103,14 +100,14 @@ class AuditHistory:
         return {name: cutoff + margin for name, cutoff in self._inbox_cutoffs.items()}
 
     async def _skew(self, sources: Sources) -> timedelta:
-        now = await self._store.now()
+        now = await self.store.now()
         return await sources.main.store.now() - now
 
     async def pruned_before(self, sources: Sources, consumer: Consumer) -> int:
         """Return the time, by the outbox's clock, before which a missing id proves nothing."""
         cutoffs = await self.inbox_cutoffs(sources)
-        store, name = self._store, consumer.name
-        recorded = await self.abilities.retention_of(name)
+        store, name = self.store, consumer.name
+        recorded = await self.store.retention_of(name)
         retention = recorded or consumer.retention or sources.postroom.settings.retention.inbox
         inboxes = await store.inboxes(window=retention)
         now = await store.now()
@@ -136,8 +133,8 @@ class PruneCutoff(NamedTuple):
 async def prune_cutoffs(sources: Sources) -> list[PruneCutoff]:
     """Return the recorded cutoffs of all databases that are up, the latest first."""
 
-    async def recorded(abilities: Abilities) -> list[tuple[str, datetime]]:
-        return list((await AuditHistory(abilities.store).inbox_cutoffs(sources)).items())
+    async def recorded(store: Store) -> list[tuple[str, datetime]]:
+        return list((await AuditHistory(store).inbox_cutoffs(sources)).items())
 
     records = await sources.optional("the cutoffs of prunes", recorded)
     cutoffs = [PruneCutoff(before, name, database) for database, (name, before) in records]

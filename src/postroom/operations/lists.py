@@ -7,11 +7,9 @@ rows in SQL.
 import heapq
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from dataclasses import dataclass, replace
-from datetime import datetime
 from itertools import islice
 
 from postroom._internal.arguments import check_arguments
-from postroom._internal.clock import to_micros
 from postroom.app import Postroom
 from postroom.consumer import Consumer
 from postroom.desk.running_rows import is_handed_over
@@ -26,22 +24,17 @@ from postroom.operations.selection import (
     UNSTORABLE,
     Selection,
     checked_limit,
-    count_rows,
     is_head,
     query_of,
-    scan_rows,
     with_spellings,
 )
 from postroom.operations.sources import Database, Sources
 from postroom.operations.task_types import with_task_type
-from postroom.store import AuditRecord, Query, Store
+from postroom.store import AuditRecord, Store
 from postroom.store.browsing import Place
 from postroom.store.reserved_rows import prune_sentence
 
 __all__ = ["BlockedKey", "DeadListing", "Listing", "Lists"]
-
-_Rows = Mapping[Place, Entry | None]
-"""In the order of the list; a `Browsable` store's rows are read only if the page shows them."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -116,25 +109,13 @@ class Lists:
         sources = await Sources(self._postroom, self._consumers).open()
         query = query_of(await with_task_type(sources, selection, State.WAITING, State.DEAD))
 
-        async def first(database: Database, count: int) -> _Rows:
-            store = database.store
-            if (browsable := database.abilities.browsable) is not None:
-                return dict.fromkeys(await browsable.blocked_heads(query, limit=count))
-            found: dict[Place, Entry] = {}
-            async for row in scan_rows(store, replace(query, states=(State.WAITING, State.DEAD))):
-                if is_head(row):
-                    found[_place(row, row.created_at)] = row
-                if len(found) == count:
-                    break
-            return found
-
         async def counts(database: Database) -> Mapping[int, int]:
-            own = [head for home, head in heads if home is database]
-            if own and (store := database.abilities.browsable) is not None:
-                return await store.held_behind([one.seq for one in own])
-            return {one.seq: await _count_held(database.store, one) for one in own}
+            seqs = [head.seq for home, head in heads if home is database]
+            return await database.store.held_behind(seqs)
 
-        page = await _page(sources, first, *bounds)
+        page = await _page(
+            sources, lambda store, count: store.blocked_heads(query, limit=count), *bounds
+        )
         heads = [
             (home, row) for home, row in page.items if is_head(row) and not is_handed_over(row)
         ]
@@ -153,19 +134,9 @@ class Lists:
         selection, bounds = with_spellings(_checked(selection)), _bounds(offset, limit)
         sources = await Sources(self._postroom, self._consumers).open()
         query = query_of(await with_task_type(sources, selection, State.SCHEDULED))
-
-        async def first(database: Database, count: int) -> _Rows:
-            store = database.store
-            if (browsable := database.abilities.browsable) is not None:
-                return dict.fromkeys(await browsable.next_scheduled(query, limit=count))
-            found: list[tuple[Place, Entry]] = []
-            async for row in scan_rows(store, replace(query, states=(State.SCHEDULED,))):
-                found.append((_place(row, row.due_at), row))
-                if len(found) == 2 * count:
-                    found = sorted(found)[:count]
-            return dict(sorted(found)[:count])
-
-        page = await _page(sources, first, *bounds)
+        page = await _page(
+            sources, lambda store, count: store.next_scheduled(query, limit=count), *bounds
+        )
         rows = tuple(row for _, row in page.items if row.state is State.SCHEDULED)
         return Listing(items=rows, more=page.more, warnings=sources.notices)
 
@@ -211,28 +182,19 @@ def _bounds(offset: int, limit: int) -> tuple[int, int]:
 
 
 async def _page(
-    sources: Sources, first: Callable[[Database, int], Awaitable[_Rows]], offset: int, limit: int
+    sources: Sources,
+    first: Callable[[Store, int], Awaitable[Sequence[Place]]],
+    offset: int,
+    limit: int,
 ) -> Listing[tuple[Database, Entry]]:
-    async def load(database: Database) -> Mapping[int, Entry | None]:
-        own = [place for place, home in shown if home is database]
-        if own and (store := database.abilities.browsable) is not None:
-            return {one.seq: one for one in await store.entries_at([one.seq for one in own])}
-        return {one.seq: found[database][one] for one in own}
+    async def load(database: Database) -> Mapping[int, Entry]:
+        seqs = [place.seq for place, home in shown if home is database]
+        return {row.seq: row for row in await database.store.entries_at(seqs)} if seqs else {}
 
-    found = await sources.each(lambda database: first(database, offset + limit + 1))
+    found = await sources.each(lambda database: first(database.store, offset + limit + 1))
     homes = {place: home for home, rows in reversed(found.items()) for place in rows}
     merged = dict.fromkeys(heapq.merge(*found.values()))
     shown = [(place, homes[place]) for place in islice(merged, offset, offset + limit)]
     loaded = await sources.each(load)
     rows = [(home, row) for place, home in shown if (row := loaded.get(home, {}).get(place.seq))]
     return Listing(items=rows, more=len(merged) > offset + limit)
-
-
-def _place(row: Entry, at: datetime | None) -> Place:
-    return Place(to_micros(at) if at else 0, row.seq, row.route)
-
-
-async def _count_held(store: Store, head: Entry) -> int:
-    """Count the held rows with the head's route and key."""
-    behind = Query(states=(State.HELD,), route=head.route, key=head.message.key)
-    return await count_rows(store, behind)

@@ -21,7 +21,7 @@ These are the codes of a `Notice`, by subject:
   `not_checked`, `not_sampled`, `order`, `nothing_compared`, `none_sent`, `before_first_record`,
   `topic_not_read`, `never_seen`, `skipped`.
 - What an erasure leaves, or why it ended early: `messages_left`, `mentions_kept`, `pause_reason`,
-  `in_flight` (also of a discard), `running`, `not_erasable`, `other_outboxes`, `in_archive`,
+  `in_flight` (also of a discard), `running`, `other_outboxes`, `in_archive`,
   `archive_not_searched`, `stopped`.
 - A handler has changed its consumer, or a move or retirement leaves something: `not_moved`,
   `not_retired`, `not_deleted`, `still_subscribed`, `still_declared`, `paused`, `retries_unknown`,

@@ -100,9 +100,9 @@ class SentToOldTopics:
                 self._first_seqs.setdefault((name, row.topic, row.type), row.seq)
         for key, ids in groups.items():
             name, home = key[0], self._sources.inbox(key[0])
-            if self._has_inbox_rows(name, key[2]) and (inbox := home.abilities.reconcilable):
+            if self._has_inbox_rows(name, key[2]):
                 with self._sources.tolerating(home):
-                    self._absent[key] += len(await inbox.unmarked(name, ids))
+                    self._absent[key] += len(await home.store.unmarked(name, ids))
                     self._sent[key] += len(ids)
 
     def _has_inbox_rows(self, name: str, kind: str) -> bool:

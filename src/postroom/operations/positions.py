@@ -17,8 +17,7 @@ from postroom.message import State
 from postroom.operations.history import AuditHistory
 from postroom.operations.notices import Notice
 from postroom.operations.selection import ALL, scan_rows
-from postroom.store import Query, consumer_of, inbox_route
-from postroom.store.optional import Abilities
+from postroom.store import Query, Store, consumer_of, inbox_route
 from postroom.store.reconciling import SentRow
 
 _PAGE = 500
@@ -146,7 +145,7 @@ class OriginalOrder:
             starts = [(None, starts[0][1])]
         for key, start in starts:
             query = Query(key=key, after_seq=max(start - 1, 0))
-            async for page in ordered_pages(self._history.abilities, query):
+            async for page in ordered_pages(self._history.store, query):
                 await self.add(list(filter(self._shares_key, page)), is_selected=False)
 
     def _shares_key(self, row: SentRow) -> bool:
@@ -180,23 +179,23 @@ class OriginalOrder:
         return (key for (key,) in self._file.execute(_DOUBTFUL_KEYS))
 
     async def arrivals(
-        self, inbox: Abilities | None, consumer: str, expects: Callable[[Ranked], bool]
+        self, inbox: Store | None, consumer: str, expects: Callable[[Ranked], bool]
     ) -> AsyncGenerator[tuple[Ranked, bool]]:
         """Yield the expected messages key by key, with whether each is handled or stored."""
         cursor = self._file.execute(f"{_RANKED} where key is not null order by key, rowid")
         while page := cursor.fetchmany(_PAGE):
             rows = list(filter(expects, map(Ranked._make, page)))
             absent = {row.id for row in rows}
-            if absent and inbox is not None and inbox.reconcilable is not None:
+            if absent and inbox is not None:
                 # First, because a message leaves the stored rows only after it has its inbox row.
                 query = Query(route=inbox_route(consumer), ids=sorted(absent))
                 selected = {row.id for row in rows if row.is_selected}
-                async for entry in scan_rows(inbox.store, query):
+                async for entry in scan_rows(inbox, query):
                     # A parked message keeps its place, so whatever is sent now waits behind it.
                     keeps_place = entry.blocks and entry.message.id not in selected
                     if entry.state is not State.DEAD or keeps_place:
                         absent.discard(entry.message.id)
-                absent = await inbox.reconcilable.unmarked(consumer, sorted(absent))
+                absent = await inbox.unmarked(consumer, sorted(absent))
             for row in rows:
                 yield row, row.id not in absent
 
@@ -208,28 +207,22 @@ def _columns(row: SentRow) -> tuple[object, ...]:
 async def known_positions(history: AuditHistory, rows: Sequence[SentRow]) -> dict[int, int]:
     """Return the rows' positions by seq, except those that a replay may have lost."""
     seqs = [row.seq for row in rows]
-    moved = await history.abilities.first_seqs(seqs) if seqs else None
+    moved = await history.store.first_seqs(seqs) if seqs else None
     replays = history.replays if moved is None else history.replays_without_positions
     moved = moved or {}
     return {row.seq: moved.get(row.seq, row.seq) for row in rows if not replays.may_have_moved(row)}
 
 
 async def ordered_pages(
-    abilities: Abilities, query: Query, limit: int = ALL
+    store: Store, query: Query, limit: int = ALL
 ) -> AsyncIterator[Sequence[SentRow]]:
     """Yield the first `limit` matches that are neither scheduled nor dead, in `seq` order."""
-    size = _PAGE if abilities.positioned is None else _SCAN
     while limit > 0:
-        if abilities.positioned is not None:
-            page = await abilities.positioned.ordered_rows(query, limit=min(limit, size))
-        else:
-            states = query.states or (State.READY, State.WAITING, State.HELD, State.SENT)
-            rows = await abilities.store.find(replace(query, states=states), limit=min(limit, size))
-            page = list(map(SentRow.of, rows))
+        page = await store.ordered_rows(query, limit=min(limit, _SCAN))
         yield page
-        if len(page) < size:
+        if len(page) < _SCAN:
             return
-        limit -= size
+        limit -= _SCAN
         query = replace(query, after_seq=page[-1].seq)
 
 

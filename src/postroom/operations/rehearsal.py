@@ -240,15 +240,10 @@ class Rehearser:
         return not with_defaults(broker).can_sample
 
     async def _read_rows(self, database: Database, sample: int) -> None:
-        store, before = database.abilities.searchable, None
+        store, before = database.store, None
         for state in (state for state in State if state is not State.SENT):
             async for row in scan_rows(database.store, Query(states=[state])):
                 await self._add_row(database, row)
-        if store is None:
-            if sample:
-                text = f"the driver of {database.title} cannot sample its sent messages"
-                self._sources.warn("not_checked", text)
-            return
         while sample > 0:
             size = min(sample, _PAGE)
             page = await store.search(Query(states=[State.SENT]), limit=size, before_seq=before)

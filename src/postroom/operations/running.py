@@ -7,7 +7,6 @@ from datetime import datetime
 from postroom._internal.clock import span
 from postroom.consumer.failure_hooks import hook_type_of
 from postroom.operations.sources import Database, Sources
-from postroom.store.optional import Abilities
 from postroom.store.workers import PausingMessage, RunningAttempt, Worker, fingerprint
 
 AWAITS_TURN = (
@@ -79,7 +78,7 @@ def pausing_messages(workers: Sequence[Worker]) -> list[PausingMessage]:
 
 async def read_workers(sources: Sources) -> list[tuple[Database, Worker]]:
     """Return the workers of all databases, each once."""
-    records = await sources.optional("the workers", Abilities.workers)
+    records = await sources.optional("the workers", lambda store: store.workers())
     # Two URLs may lead to one database.
     unique: dict[tuple[str, str], tuple[Database, Worker]] = {}
     for database, worker in records:

@@ -17,7 +17,7 @@ from postroom.operations.notices import Notice
 from postroom.operations.search_scan import CLOCK_SKEW, Scan, newest
 from postroom.operations.selection import UNSTORABLE, Selection, row_identity
 from postroom.operations.sources import Database, Sources
-from postroom.operations.task_types import full_type
+from postroom.operations.task_types import with_full_type
 from postroom.store import Query, consumer_of
 
 _QUICK_SECONDS = 1.0
@@ -78,12 +78,12 @@ async def find_messages(
     if search.correlation_id is not None and search.since is None and search.until is None:
         search = replace(search, since=await _start_of_chain(sources, search.correlation_id))
 
-    search = replace(search, type=await full_type(sources, _query(search), quick=quick))
-    query, correlation = _query(search), search.correlation_id
+    query = await with_full_type(sources, _query(search), quick=quick)
+    correlation = search.correlation_id
     header = None if correlation is None else (CORRELATION, correlation)
     scans = {
         database: Scan(
-            abilities=database.abilities, query=query, header=header, limit=limit + 1, position=seq
+            store=database.store, query=query, header=header, limit=limit + 1, position=seq
         )
         for database, seq in positions.items()
     }
@@ -93,7 +93,7 @@ async def find_messages(
         rows = {row.seq: row for row in scan.entries}
         if correlation is not None:
             first, before = replace(query, ids=[correlation]), positions[database]
-            by_id = await newest(scan.abilities, first, limit=scan.limit, before_seq=before)
+            by_id = await newest(scan.store, first, limit=scan.limit, before_seq=before)
             rows |= {row.seq: row for row in by_id if row.seq >= (scan.position or 0)}
         return sorted(rows.values(), key=lambda row: -row.seq)[: scan.limit]
 

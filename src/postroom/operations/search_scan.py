@@ -5,7 +5,6 @@ or scheduled row gets a new one, so whoever leaves out a range must tell the ope
 """
 
 import re
-from collections import deque
 from collections.abc import Awaitable, Callable, Iterable, Sequence
 from dataclasses import dataclass, field, replace
 from datetime import datetime, timedelta
@@ -14,9 +13,7 @@ from functools import partial
 from postroom._internal.clock import from_micros, to_micros
 from postroom.chain import header_of
 from postroom.message import Entry, State
-from postroom.store import Query
-from postroom.store.browsing import RangeSearchable
-from postroom.store.optional import Abilities
+from postroom.store import Query, Store
 
 CLOCK_SKEW = timedelta(minutes=5)
 """How far the clocks of producers and databases may differ."""
@@ -37,7 +34,7 @@ _Read = Callable[..., Awaitable[Sequence[Entry]]]
 class Scan:
     """Collects up to `limit` matches from one store, in descending order of seq."""
 
-    abilities: Abilities
+    store: Store
     query: Query
     header: Header | None
     limit: int
@@ -63,11 +60,11 @@ class Scan:
 
     async def start(self, *, quick: bool) -> None:
         """Search completely, unless `quick` is set and that could take long."""
-        store, query = self.abilities.range_searchable, self.query
+        store, query = self.store, self.query
         if self.position == 0:
             return
         indexed = query.key is not None or State.SENT not in (query.states or list(State))
-        if quick and not indexed and store is not None:
+        if quick and not indexed:
             end = await _end(store)
             start = await _start(store, query, end)
             if end - start > _STEP:
@@ -81,7 +78,8 @@ class Scan:
 
     async def step(self) -> None:
         """Read the next range."""
-        if self.active and self.position and (store := self.abilities.range_searchable) is not None:
+        if self.active and self.position:
+            store = self.store
             after = max(self.position - _STEP, self._floor, 1) - 1
             await self._read(replace(self.query, after_seq=after), store.search_range)
             # Continuing at the next row passes over a pruned gap in one step.
@@ -90,7 +88,7 @@ class Scan:
                 (rows[0].seq + 1, rows[0].created_at) if rows else (0, None)
             )
 
-    async def _skip_to_period(self, store: RangeSearchable, start: int, position: int) -> None:
+    async def _skip_to_period(self, store: Store, start: int, position: int) -> None:
         """Of the rows after the period, read only those whose UUIDv7 was made in it."""
         since, until = self.query.created_from, self.query.created_before
         if until is None or (last := await store.seq_at(until)) is None:
@@ -110,16 +108,16 @@ class Scan:
         limit = self.limit - len(self.entries)
         before = self.position
         self.entries += await newest(
-            self.abilities, query, limit=limit, before_seq=before, header=self.header, read=read
+            self.store, query, limit=limit, before_seq=before, header=self.header, read=read
         )
 
 
 async def newest_near(
-    abilities: Abilities, query: Query, moments: Iterable[datetime], *, limit: int, header: Header
+    store: Store, query: Query, moments: Iterable[datetime], *, limit: int, header: Header
 ) -> tuple[list[Entry], bool]:
     """Return the matches put around these times, and whether other rows were left out."""
-    read = partial(newest, abilities, limit=limit, header=header)
-    if (store := abilities.range_searchable) is None or (end := await _end(store)) <= _STEP:
+    read = partial(newest, store, limit=limit, header=header)
+    if (end := await _end(store)) <= _STEP:
         return await read(query), False
     floor = await store.seq_before(query.created_from or from_micros(0))
     # A clock that was set back can make only the first of these too high.
@@ -136,7 +134,7 @@ async def newest_near(
 
 
 async def newest(
-    abilities: Abilities,
+    store: Store,
     query: Query,
     *,
     limit: int,
@@ -149,17 +147,7 @@ async def newest(
     def has_header(entry: Entry) -> bool:
         return header is None or header_of(entry.message.headers, header[0]) == header[1]
 
-    if (store := abilities.searchable) is None:
-        # `find` starts at the oldest row, so all matches must be read.
-        last: deque[Entry] = deque(maxlen=limit)
-        while True:
-            page = await abilities.store.find(query, limit=_PAGE)
-            rows = [row for row in page if before_seq is None or row.seq < before_seq]
-            last.extend(filter(has_header, rows))
-            if len(rows) < _PAGE:
-                return list(reversed(last))
-            query = replace(query, after_seq=rows[-1].seq)
-    read, text = read or store.search, _header_text(abilities, header[1]) if header else ""
+    read, text = read or store.search, _header_text(header[1]) if header else ""
     size = limit if header is None else max(limit, _PAGE)
     matches: list[Entry] = []
     while True:
@@ -170,20 +158,20 @@ async def newest(
         before_seq = page[-1].seq
 
 
-def _header_text(abilities: Abilities, value: str) -> str:
+def _header_text(value: str) -> str:
     """Return text that the stored headers have if one has this value."""
     text: str = max(_UNESCAPED.findall(value), key=len, default="")
     # Without quotes, a search for order-1 would load the rows of order-10, order-11 and so on.
-    return f'"{text}"' if text == value and abilities.range_searchable is not None else text
+    return f'"{text}"' if text == value else text
 
 
-async def _end(store: RangeSearchable) -> int:
+async def _end(store: Store) -> int:
     """Return a seq above all rows."""
     rows = await store.search_range(Query(), limit=1)
     return rows[0].seq + 1 if rows else 0
 
 
-async def _start(store: RangeSearchable, query: Query, end: int) -> int:
+async def _start(store: Store, query: Query, end: int) -> int:
     """Estimate the lowest seq of a match."""
     if query.created_from is None:
         return 0

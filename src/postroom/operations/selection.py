@@ -43,6 +43,8 @@ class Selection:
     """Only the messages of this consumer; cannot be combined with `route`."""
     route: str | None = None
     type: str | None = None
+    other_types: Collection[str] = ()
+    """Types of rows that match beside `type`; set for a task's name with its module."""
     key: str | None = None
     since: datetime | None = None
     """When the message was sent, handled or dead-lettered; inclusive. Others never match."""
@@ -78,6 +80,7 @@ def query_of(selection: Selection, *states: State) -> Query:
         states=states,
         ids=selection.ids or (),
         type=selection.type,
+        other_types=selection.other_types,
         key=selection.key,
         route=selection.route if consumer is None else inbox_route(consumer),
         settled_from=selection.since,

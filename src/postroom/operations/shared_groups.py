@@ -51,11 +51,11 @@ async def shared_groups(
 async def _workers(sources: Sources, name: str) -> list[Worker] | None:
     """Return the consumer's workers that may be subscribed; None if its database cannot tell."""
     home = sources.inbox(name)
-    if home.down or (records := home.abilities.worker_records) is None:
+    if home.down:
         return None
-    workers = [worker for worker in await records.workers() if worker.consumer == name]
+    workers = [worker for worker in await home.store.workers() if worker.consumer == name]
     if not any(worker.is_alive for worker in workers) and not (
-        name in sources.homes and await records.may_record_workers()
+        name in sources.homes and await home.store.may_record_workers()
     ):
         return None  # it may be another service's consumer, or lack the grants for heartbeats
     now = await home.store.now()

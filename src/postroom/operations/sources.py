@@ -2,7 +2,7 @@
 
 from collections.abc import Awaitable, Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
-from dataclasses import dataclass, field, replace
+from dataclasses import dataclass, replace
 from typing import Self
 
 from postroom._internal.arguments import check_arguments
@@ -29,7 +29,6 @@ from postroom.operations.groups import consumer_of_group, introduce, own_queues
 from postroom.operations.notices import Notice, broker_title, has_outage
 from postroom.operations.selection import known_consumers
 from postroom.store import Query, Store, inbox_route
-from postroom.store.optional import Abilities
 
 _OTHER_DATABASE = "if the consumer has its own database, set POSTROOM_STORE to that"
 
@@ -42,11 +41,6 @@ class Database:
     owner: str | None = None
     """The first consumer that uses it; None for the configured database."""
     down: bool = False
-    abilities: Abilities = field(init=False)
-
-    def __post_init__(self) -> None:
-        """Find out what the store can do."""
-        self.abilities = Abilities(self.store)
 
     @property
     def title(self) -> str:
@@ -55,9 +49,8 @@ class Database:
 
     @property
     def url(self) -> str | None:
-        """The URL without passwords, if the driver tells it."""
-        url = getattr(self.store, "url", None)
-        return redacted(url) if isinstance(url, str) else None
+        """The URL without passwords, if it has one."""
+        return self.store.url and redacted(self.store.url)
 
     def is_reached_by(self, store: Store) -> bool:
         """Two URLs may still lead to one database, so results must drop duplicates too."""
@@ -93,11 +86,11 @@ class Sources:
         self.unlisted: dict[str, str] = {}
         """The driver of each broker whose queues cannot be listed."""
         for consumer in consumers:
-            if isinstance(store := consumer.store, Store):
-                home = next((known for known in self.databases if known.is_reached_by(store)), None)
-                if home is None:
-                    self.databases.append(home := Database(store, consumer.name))
-                self.homes[consumer.name] = home
+            store = consumer.store
+            home = next((known for known in self.databases if known.is_reached_by(store)), None)
+            if home is None:
+                self.databases.append(home := Database(store, consumer.name))
+            self.homes[consumer.name] = home
 
     def receiver(self, broker: str, group: str) -> Consumer | None:
         """Return the given consumer that has this group in this broker."""
@@ -191,13 +184,13 @@ class Sources:
         return results
 
     async def optional[T](
-        self, what: str, read: Callable[[Abilities], Awaitable[Sequence[T]]]
+        self, what: str, read: Callable[[Store], Awaitable[Sequence[T]]]
     ) -> list[tuple[Database, T]]:
         """Read something that an answer can do without; any error becomes a warning."""
         results: list[tuple[Database, T]] = []
         for database in (database for database in self.databases if not database.down):
             try:
-                results += [(database, item) for item in await read(database.abilities)]
+                results += [(database, item) for item in await read(database.store)]
             except StoreError as error:
                 message = f"{what} in {database.title} could not be read: {error.reason}"
                 self.warn("not_readable", message)
@@ -212,7 +205,7 @@ class Sources:
 
     async def inboxes(self) -> dict[str, Database]:
         """Return the database of each consumer that was given, or that has left a record."""
-        stats = await self.each(lambda database: database.abilities.quick_stats())
+        stats = await self.each(lambda database: database.store.quick_stats())
         known = {name: home for home in reversed(stats) for name in known_consumers(stats[home])}
         return known | self.homes
 
@@ -263,7 +256,7 @@ class Sources:
         store, rows = self.main.store, Query(route=inbox_route(consumer))
         if await store.find(replace(rows, states=(State.DEAD,)), limit=1):
             return
-        known = known_consumers(await self.main.abilities.quick_stats())
+        known = known_consumers(await self.main.store.quick_stats())
         # Last, because it may read all sent rows.
         if consumer in known or await store.find(rows, limit=1):
             return

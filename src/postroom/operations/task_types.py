@@ -5,11 +5,10 @@ from dataclasses import replace
 
 from postroom.errors import InvalidOperation
 from postroom.message import Entry, State
-from postroom.operations.selection import UNSTORABLE, Selection, known_consumers, query_of
+from postroom.operations.selection import UNSTORABLE, Selection, query_of
 from postroom.operations.sources import Database, Sources
 from postroom.route import local_type, task_name
 from postroom.store import Query, consumer_of, inbox_route
-from postroom.store.type_spellings import TypeSpellings
 from postroom.tasks.declaring import DEFAULT_CONSUMER
 
 _QUICK_ROWS = 5000
@@ -17,11 +16,12 @@ _QUICK_ROWS = 5000
 
 async def with_task_type(sources: Sources, selection: Selection, *states: State) -> Selection:
     """Return the selection with the full type in place of a task's name."""
-    return replace(selection, type=await full_type(sources, query_of(selection, *states)))
+    query = await with_full_type(sources, query_of(selection, *states))
+    return replace(selection, type=query.type, other_types=query.other_types)
 
 
-async def full_type(sources: Sources, query: Query, *, quick: bool = False) -> str | None:
-    """Return the query's type or, if no row in its states has that, the task with this name.
+async def with_full_type(sources: Sources, query: Query, *, quick: bool = False) -> Query:
+    """Return the query; if no row in its states has its type, with the task of that name.
 
     A function's name also stands for the calls that have their module in their type. With `quick`,
     only the newest sent rows count. Raises InvalidOperation if the tasks of several
@@ -29,9 +29,9 @@ async def full_type(sources: Sources, query: Query, *, quick: bool = False) -> s
     """
     name, route, states = query.type, query.route, query.states or tuple(State)
     if not name or task_name(name) or UNSTORABLE.search(name + (route or "")):
-        return name
+        return query
     if await _has_row(sources, Query(states=states, route=route, type=name), quick=quick):
-        return name
+        return query
     types = []
     consumers = await _consumers(sources) if route is None else [consumer_of(route)]
     for consumer in sorted(each for each in consumers if each and ":" not in each):
@@ -42,17 +42,18 @@ async def full_type(sources: Sources, query: Query, *, quick: bool = False) -> s
             if await _has_row(sources, replace(calls, type=task_type), quick=quick)
         ]
         if spellings:
-            types.append(TypeSpellings.of(spellings) if len(spellings) > 1 else spellings[0])
+            types.append(spellings)
     if len(types) > 1:
         raise InvalidOperation(
-            f"several consumers have a task {name}", fix=f"give the type {' or '.join(types)}"
+            f"several consumers have a task {name}",
+            fix=f"give the type {' or '.join(own[0] for own in types)}",
         )
-    return types[0] if types else name
+    return replace(query, type=types[0][0], other_types=types[0][1:]) if types else query
 
 
 async def _spellings(sources: Sources, consumer: str, name: str) -> list[str]:
     """Return the task's type; unless a task has just that one, add those with a module."""
-    recorded = await sources.each(lambda database: database.abilities.workers())
+    recorded = await sources.each(lambda database: database.store.workers())
     modules_by_type: list[Mapping[str, str | None]] = [
         {handler.type: handler.module for handler in worker.handlers}
         for workers in recorded.values()
@@ -73,13 +74,8 @@ async def _spellings(sources: Sources, consumer: str, name: str) -> list[str]:
 
 
 async def _consumers(sources: Sources) -> Collection[str | None]:
-    async def of_database(database: Database) -> Collection[str]:
-        if (store := database.abilities.range_searchable) is not None:
-            return (await store.participants()).consumers
-        return known_consumers(await database.abilities.quick_stats())
-
-    recorded = await sources.each(of_database)
-    return {DEFAULT_CONSUMER, *sources.homes}.union(*recorded.values())
+    recorded = await sources.each(lambda database: database.store.participants())
+    return {DEFAULT_CONSUMER, *sources.homes}.union(*(own.consumers for own in recorded.values()))
 
 
 async def _has_row(sources: Sources, query: Query, *, quick: bool) -> bool:
@@ -94,8 +90,8 @@ async def _has_row(sources: Sources, query: Query, *, quick: bool) -> bool:
 
 
 async def _first(database: Database, query: Query, *, quick: bool) -> Sequence[Entry]:
-    store = database.abilities.range_searchable
-    if store is None or not quick or State.SENT not in query.states:
+    store = database.store
+    if not quick or State.SENT not in query.states:
         return await database.store.find(query, limit=1)
     newest = await store.search_range(Query(), limit=1)
     after_seq = max(newest[0].seq - _QUICK_ROWS, 0) if newest else 0

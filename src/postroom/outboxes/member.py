@@ -22,7 +22,7 @@ from postroom.outboxes.discovery import reason_of
 from postroom.relay import Relay
 from postroom.route import DEFAULT_BROKER
 from postroom.settings import Settings
-from postroom.store import Query, Store, Writer
+from postroom.store import Query, Store
 
 _UNSENT_CHECK_TIMEOUT = 2.0
 _UNFINISHED = tuple(state for state in State if state is not State.SENT)
@@ -63,7 +63,7 @@ class Member(Postroom):
             observers=observers,
         )
         resources_of(self).owns_brokers = False
-        self.location = location_of(store)
+        self.location = store.location
         self.failures: dict[str, str] = {}
         """Why the relay or a consumer is waiting to be restarted."""
         self.is_abandoned = False
@@ -233,10 +233,3 @@ def unnamed_member(
     """Return a member with an empty store, for consumers whose database is none of the outboxes."""
     unnamed = replace(settings, outbox_name=None, outboxes={})
     return Member(unnamed, open_store(f"{MEMORY}:"), brokers, observers)
-
-
-def location_of(store: Writer) -> object:
-    """Return a value that is equal for stores of the same tables, as far as their URLs tell."""
-    url = getattr(store, "url", None)
-    # `url` hides passwords, and sometimes more.
-    return id(store) if url is None else (url, getattr(store, "dsn", None))

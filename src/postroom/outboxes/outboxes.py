@@ -33,11 +33,11 @@ from postroom.events import Event, Observer
 from postroom.observe.logs import LogObserver
 from postroom.outboxes.discovery import Discover, Discoverer, reason_of
 from postroom.outboxes.health import CombinedHealth
-from postroom.outboxes.member import RELAY, Member, Work, consumer_part, location_of, unnamed_member
+from postroom.outboxes.member import RELAY, Member, Work, consumer_part, unnamed_member
 from postroom.outboxes.tenant_consumer import TenantConsumer
 from postroom.route import DEFAULT_BROKER, Routes
 from postroom.settings import Settings, check_outbox_name, require_broker, unknown_outbox
-from postroom.store import Sharing, Writer
+from postroom.store import Writer
 
 _DISCOVERY = "discovery"
 
@@ -168,7 +168,7 @@ class Outboxes:
         return next((member.name for member in self._members_at(store)), None)
 
     def _members_at(self, store: Writer) -> Collection[Member]:
-        location = location_of(store)
+        location = store.location
         return [member for member in self._members.values() if member.location == location]
 
     async def open(self, name: str) -> Postroom:
@@ -254,7 +254,7 @@ class Outboxes:
     def _member(self, name: str, url: str | None, others: Mapping[str, Member]) -> Member:
         settings = self.settings.for_outbox(name, url)
         store = store_of(settings)
-        location = location_of(store)
+        location = store.location
         for other, member in others.items():
             # Their relays would divide the messages, and each would send its own name with them.
             if member.location == location:
@@ -262,8 +262,7 @@ class Outboxes:
                     f"outbox {name!r} has the same tables as {other!r}: give each its own "
                     "database, or add ?schema=NAME or ?prefix=NAME_ to its URL"
                 )
-        if isinstance(store, Sharing):
-            store.share(self._pools)
+        store.share(self._pools)
         member = Member(settings, store, self.brokers, self._observers)
         member.share_consumer = self.add_consumer
         return member

@@ -2,7 +2,7 @@
 
 from postroom.relay.intervals import Intervals
 from postroom.relay.options import RelayOptions
-from postroom.store import Store, driver_of
+from postroom.store import Store
 
 _DEFAULT_BATCH = RelayOptions().batch
 _DEFAULT_MAX_BATCH = 2_000
@@ -18,7 +18,7 @@ class BatchSize:
         self.current = options.batch
         self._options = options
         self._intervals = Intervals(store, options)
-        self._postgresql = driver_of(store) == "postgresql"
+        self._postgresql = store.name == "postgresql"
         self._max_round = min(_MAX_ROUND, options.publish_timeout.total_seconds() / 10)
 
     def reset(self) -> None:

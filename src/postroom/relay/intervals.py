@@ -5,7 +5,7 @@ from datetime import timedelta
 from functools import cached_property
 
 from postroom.relay.options import RelayOptions
-from postroom.store import Sharing, Store
+from postroom.store import Store
 
 _UNTIL_COMMIT = timedelta(hours=1)
 _MAX_DEFERRED_SWEEPS = 20
@@ -18,15 +18,13 @@ class Intervals:
     """
 
     def __init__(self, store: Store, options: RelayOptions) -> None:
-        # Ask the class first: a proxy's `__getattr__` may do I/O or raise.
-        sharing = hasattr(type(store), "watched")
-        self._store = store if sharing and isinstance(store, Sharing) else None
+        self._store = store
         self._options = options
 
     @property
     def watched(self) -> bool:
         """Whether the store reports every put."""
-        return self._store is not None and self._store.watched
+        return self._store.watched
 
     @property
     def poll(self) -> timedelta:

@@ -13,7 +13,7 @@ from postroom.relay.intervals import Intervals
 from postroom.relay.options import RelayOptions
 from postroom.relay.pauses import PauseState
 from postroom.store import Store
-from postroom.store.lane import Lane, LeasedLanes, Pause
+from postroom.store.lane import Lane, Lease, Load, Pause
 
 _TIMER_PRECISION = 0.001
 """Seconds by which uvloop's timers may fire early."""
@@ -49,8 +49,10 @@ class LaneLeases:
         self._valid_until = 0.0
         self._granted_until = 0.0
         self._renew_at: float | None = None
-        self.reported: Mapping[str, int] = {}
+        self.reported: Mapping[str, bool] = {}
         """By route: what the last renewal told the store."""
+        self.load: Callable[[], Load] = lambda: Load.AVAILABLE
+        self.reported_load = Load.AVAILABLE
         self._lock = asyncio.Lock()
         self._closing = False
         self._hurried = asyncio.Event()
@@ -58,11 +60,10 @@ class LaneLeases:
         """The number of rounds in flight per lane; such lanes are not handed over."""
         self._unconfirmed: set[Lane] = set()
         """The lanes that a failed renewal may have handed over; unused until one succeeds."""
-        self.continuous = False
-        """Whether lanes stay occupied throughout a backlog, unless `surplus` asks for them."""
-        self.retained: Callable[[Mapping[str, int]], Iterable[Lane]] = lambda _loads: ()
+        self.retained: Callable[[Mapping[str, bool], Load], Iterable[Lane]] = lambda *_: ()
         """Returns the lanes that a renewal keeps even if they are idle."""
-        self._report: LeasedLanes | None = None
+        self.surplus = 0
+        """How many lanes the last renewal would have handed over, had they been idle."""
         self.abandoned: set[Lane] = set()
         """The owned lanes whose previous owner may have died."""
         self.pauses: dict[str, PauseState] = {}
@@ -71,17 +72,12 @@ class LaneLeases:
         """How many renewals have found a new pause, or the end of one."""
 
     @property
-    def surplus(self) -> int:
-        """How many lanes the last renewal would have handed over, had they been idle."""
-        return 0 if self._report is None else self._report.surplus
-
-    @property
     def due(self) -> bool:
-        """Whether a renewal is due, or the reachability of a broker has changed since the last."""
+        """Whether a renewal is due, or the load or the reachability of a broker has changed."""
         if self._closing:
             return False
         late = self._renew_at is None or self._clock.elapsed() >= self._renew_at
-        return late or self.reported != self._reachable()
+        return late or self.reported != self._reachable() or self.reported_load is not self.load()
 
     @property
     def is_periodic(self) -> bool:
@@ -154,24 +150,24 @@ class LaneLeases:
     async def renew(self) -> bool:
         """Renew the lease and rebalance lanes; return whether the routes have to act on it."""
         async with self._lock:
-            reachable = dict(self._reachable())
+            reachable, load = dict(self._reachable()), self.load()
             sent_at = self._clock.elapsed()
             interval = self._next_interval()
             lapsed = self._valid_until <= sent_at
             pauses_before = {route: state.current for route, state in self.pauses.items()}
-            lanes = await self._request(reachable)
+            lease = await self._request(reachable, load)
             had_unconfirmed = bool(self._unconfirmed)
             self._unconfirmed.clear()
             had_surplus = self.surplus
-            self._report = lanes if isinstance(lanes, LeasedLanes) else None
+            self.surplus = lease.surplus
             self._valid_until = sent_at + self._options.lease.total_seconds()
             self._granted_until = self._valid_until
             self._renew_at = sent_at + interval
-            self.reported = reachable
+            self.reported, self.reported_load = reachable, load
             remaining = timedelta(seconds=max(self.remaining, 0))
             self._observers.emit(Renewed(relay=self._relay, remaining=remaining))
-            acquired = self._replace(lanes, lapsed=lapsed)
-            toggled = self._update_pauses(reachable, pauses_before)
+            acquired = self._replace(lease, lapsed=lapsed)
+            toggled = self._update_pauses(lease, reachable, pauses_before)
             self.pause_changes += toggled
             usable_again = lapsed or had_unconfirmed
             return acquired or toggled or usable_again or self.surplus != had_surplus
@@ -219,11 +215,9 @@ class LaneLeases:
         # `aligned` reads the real time, which says nothing about a test's clock.
         return aligned(seconds) if isinstance(self._clock, SystemClock) else seconds
 
-    async def _request(self, reachable: Mapping[str, bool]) -> Sequence[Lane]:
-        # With a store that reports no surplus, such lanes would never move.
-        busy = () if self.continuous and self._report is None else tuple(self._busy)
-        if self._report is not None:
-            busy += tuple(lane for lane in self.retained(reachable) if lane not in self._busy)
+    async def _request(self, reachable: Mapping[str, bool], load: Load) -> Lease:
+        busy = tuple(self._busy)
+        busy += tuple(lane for lane in self.retained(reachable, load) if lane not in self._busy)
         try:
             return await self._store.lease(
                 self._relay,
@@ -231,20 +225,22 @@ class LaneLeases:
                 lease=self._options.lease,
                 renewal=self._options.renewal,
                 busy=busy,
+                load=load,
             )
         except BaseException:
             # It may have committed, and a peer takes a handed-over lane without waiting.
             self._unconfirmed |= set(self._lanes.values()).difference(busy)
             raise
 
-    def _update_pauses(self, routes: Iterable[str], before: Mapping[str, Pause | None]) -> bool:
+    def _update_pauses(
+        self, lease: Lease, routes: Iterable[str], before: Mapping[str, Pause | None]
+    ) -> bool:
         changed = False
-        if self._report is not None:
-            for route in routes:
-                state = self.pauses.setdefault(route, PauseState(route, self._observers))
-                # What a consumer has read during the renewal may be newer than the report.
-                if state.current == before.get(route):
-                    changed |= state.update(self._report.pauses)
+        for route in routes:
+            state = self.pauses.setdefault(route, PauseState(route, self._observers))
+            # What a consumer has read during the renewal may be newer than the report.
+            if state.current == before.get(route):
+                changed |= state.update(lease.pauses)
         return changed
 
     def _own(self, lanes: Sequence[Lane]) -> None:
@@ -253,14 +249,15 @@ class LaneLeases:
         for lane in self._lanes.values():
             self._by_route.setdefault(lane.route, []).append(lane)
 
-    def _replace(self, lanes: Sequence[Lane], *, lapsed: bool) -> bool:
+    def _replace(self, lease: Lease, *, lapsed: bool) -> bool:
+        lanes = lease.lanes
         if list(lanes) == list(self._lanes.values()):
             return False
         before = set(self._lanes.values())
         self._own(lanes)
         after = set(lanes)
         self.abandoned &= after
-        self.abandoned |= after - before if self._report is None else self._report.abandoned
+        self.abandoned |= lease.abandoned
         gone = tuple(sorted(before - after))
         if gone:
             kind = LanesLost if lapsed else LanesGiven

@@ -4,7 +4,8 @@ import math
 from collections.abc import Sequence
 
 from postroom._internal.clock import Clock
-from postroom.store.finding_work import ListsNewRows, NewRow
+from postroom.store import Store
+from postroom.store.finding_work import NewRow
 
 _MAX_ROWS = 256
 """Beyond this many new rows, it is cheaper to let every route read."""
@@ -16,8 +17,8 @@ _GAP_SECONDS = 10.0
 class NewRows:
     """Seqs are taken before the commit, so a row can appear below one that was seen."""
 
-    def __init__(self, store: ListsNewRows, clock: Clock) -> None:
-        self.store = store
+    def __init__(self, store: Store, clock: Clock) -> None:
+        self._store = store
         self._clock = clock
         self._highest = 0
         self._gaps: dict[int, float] = {}
@@ -30,7 +31,7 @@ class NewRows:
         after = self._highest
         now = self._clock.elapsed()
         gaps = {seq: until for seq, until in self._gaps.items() if until > now}
-        rows, highest = await self.store.new_rows(after=after, count=_MAX_ROWS, seqs=list(gaps))
+        rows, highest = await self._store.new_rows(after=after, count=_MAX_ROWS, seqs=list(gaps))
         for seq in range(max(after, highest - _MAX_ROWS) + 1, highest + 1):
             gaps[seq] = now + _GAP_SECONDS
         for row in rows:

@@ -4,27 +4,22 @@ import asyncio
 from contextlib import suppress
 from datetime import timedelta
 from functools import partial
-from inspect import getattr_static
 
 from postroom._internal.clock import aligned
 from postroom._observers import Observers
 from postroom.errors import StoreError
 from postroom.events import Warned
-from postroom.store.failover import (
-    REPAIR,
-    FollowsFailovers,
-    OtherServerError,
-    describe_change,
-)
+from postroom.store import Store
+from postroom.store.failover import REPAIR, OtherServerError, describe_change
 from postroom.store.reserved_rows import RELAYS
 
 
 class ServerWatch:
-    """Follows the identity of the server; does nothing for a store that has none."""
+    """Follows the identity of the server, if the store has one."""
 
     def __init__(
         self,
-        store: object,
+        store: Store,
         observers: Observers,
         *,
         lease: timedelta,
@@ -33,9 +28,7 @@ class ServerWatch:
     ) -> None:
         """With `pause`, a change also pauses the consumer."""
         self.server: str | None = None
-        # A proxy's `__getattr__` may do I/O or raise.
-        has_method = getattr_static(store, "record_server", None) is not None
-        self._store = store if has_method and isinstance(store, FollowsFailovers) else None
+        self._store = store
         self._observers = observers
         self._lease = lease.total_seconds()
         self._consumer = consumer
@@ -46,15 +39,13 @@ class ServerWatch:
     async def run(self) -> None:
         """Check until cancelled: an old primary that stays up causes no error."""
         task = asyncio.current_task()
-        while self._store is not None and task is not None and not task.cancelling():
+        while task is not None and not task.cancelling():
             with suppress(StoreError):  # the other loops report outages
                 await self.check(max_age=self._lease)
             await asyncio.sleep(aligned(self._lease / 3))
 
     async def check(self, *, max_age: float) -> None:
         """Ask the store for its server; record and report a change."""
-        if self._store is None:
-            return
         server = await self._store.server(max_age=0 if self._is_in_doubt else max_age)
         self._is_in_doubt = False
         if server == self.server and not self._has_lost_commits:

@@ -17,8 +17,6 @@ from collections.abc import Awaitable, Callable, Collection, Iterable, Iterator,
 from contextlib import contextmanager
 from dataclasses import dataclass
 from datetime import timedelta
-from inspect import getattr_static
-from typing import cast
 
 from postroom._internal.clock import Clock, aligned, from_micros, nearest_moment
 from postroom.errors import StoreError
@@ -28,7 +26,7 @@ from postroom.relay.leases import LaneLeases
 from postroom.relay.new_rows import NewRows
 from postroom.relay.route_worker import RouteWorker
 from postroom.store import Store
-from postroom.store.finding_work import FindsWork, ListsNewRows, PendingWork, WaitResult
+from postroom.store.finding_work import PendingWork, WaitResult
 
 Guard = Callable[[Callable[[], Awaitable[bool]]], Awaitable[bool | None]]
 """Runs a call to the store; returns None during an outage."""
@@ -53,10 +51,7 @@ class StoreGroup:
         self.members: list[Member] = []
         self._store = store
         self._clock = clock
-        self._new_rows: NewRows | None = None
-        if _has_method(store, "new_rows"):
-            self._new_rows = NewRows(cast("ListsNewRows", store), clock)
-        self._finder = cast("FindsWork", store) if _has_method(store, "pending_work") else None
+        self._new_rows = NewRows(store, clock)
         self._listening = asyncio.Lock()
         self._waiting: set[RouteWorker] = set()
         self._has_waiting = asyncio.Event()
@@ -117,7 +112,7 @@ class StoreGroup:
         return poll_at - asyncio.get_running_loop().time()
 
     async def _wait(self) -> bool:
-        if self._finder is None or self._is_watched:
+        if self._is_watched:
             timeout = min(member.intervals.wait for member in self.members)
         else:
             timeout = timedelta(seconds=max(self._poll_in, 0.001))
@@ -126,10 +121,7 @@ class StoreGroup:
 
     async def _wake_for_commits(self) -> None:
         """Wake the owners of the new rows, or everyone if those do not explain the wake-up."""
-        if self._new_rows is None:
-            self._wake_all()
-            return
-        result = self._new_rows.store.last_wait
+        result = self._store.last_wait
         if result is WaitResult.TIMEOUT:
             return
         try:
@@ -154,7 +146,7 @@ class StoreGroup:
 
     async def _poll_if_due(self) -> None:
         """Poll for the idle routes; this finds what no notification has announced."""
-        if self._finder is None or self._is_watched or self._poll_in > 0:
+        if self._is_watched or self._poll_in > 0:
             return
         self._polled_at = now = asyncio.get_running_loop().time()
         self._poll_shortening = self._poll_interval - aligned(self._poll_interval)
@@ -168,7 +160,7 @@ class StoreGroup:
         if not lanes:
             return
         try:
-            pending = await self._finder.pending_work(lanes)
+            pending = await self._store.pending_work(lanes)
         except StoreError:  # the routes' own reads report it
             for worker in workers:
                 worker.sweeper.stop_deferring()
@@ -213,8 +205,8 @@ _groups: dict[tuple[asyncio.AbstractEventLoop, int], StoreGroup] = {}
 
 @contextmanager
 def joined(member: Member, store: Store, clock: Clock) -> Iterator[StoreGroup]:
-    """Yield the store's group; with a store that cannot list new rows, each member is alone."""
-    key = asyncio.get_running_loop(), id(store if _has_method(store, "new_rows") else member)
+    """Yield the store's group."""
+    key = asyncio.get_running_loop(), id(store)
     if key not in _groups:
         _groups[key] = StoreGroup(store, clock)
     group = _groups[key]
@@ -225,8 +217,3 @@ def joined(member: Member, store: Store, clock: Clock) -> Iterator[StoreGroup]:
         group.remove(member)
         if not group.members:
             del _groups[key]
-
-
-def _has_method(store: Store, name: str) -> bool:
-    # A proxy's `__getattr__` may do I/O or raise.
-    return getattr_static(store, name, None) is not None

@@ -18,7 +18,6 @@ from postroom.relay.intervals import Intervals
 from postroom.relay.options import RelayOptions
 from postroom.store import Store
 from postroom.store.lane import Lane
-from postroom.store.store_extensions import ResumedLanes
 
 _LOCKED_RETRY = timedelta(milliseconds=20)
 """The wait for a due row that a caller's transaction has locked, as a debounced put does."""
@@ -113,10 +112,11 @@ class Sweeper:
         # Rows are also read, and may expire, while the first sweep runs or after it failed.
         await self._read_clock(max_age=math.inf)
         now = self._clock.elapsed()
+        resumed: Sequence[Lane] = ()
         if lanes != self._lanes and set(lanes) != set(self._lanes):
             self._lanes = lanes
             self._next_at = self._needed_at = self._orphans_at = now
-            lanes = self._with_resumed(lanes, busy)
+            resumed = self._resumed(lanes, busy)
         if self.next_in > 0 and not self._immediately:
             return 0
         self._immediately = False
@@ -127,7 +127,9 @@ class Sweeper:
             # Or the route's other loops would see a sweep due meanwhile, and each read in vain.
             self._next_at = now + interval.total_seconds()
         try:
-            swept = await self._store.sweep(lanes, limit=self._options.batch, orphans=orphans)
+            swept = await self._store.sweep(
+                lanes, limit=self._options.batch, orphans=orphans, resumed=resumed
+            )
         except StoreError:
             # Rounds sweep first, so a sweep that always fails must not block their reads.
             self._next_at = self._clock.elapsed() + self._options.sweep.total_seconds()
@@ -155,15 +157,14 @@ class Sweeper:
             self.within(_LOCKED_RETRY if is_locked else delay)
         return ready
 
-    def _with_resumed(
+    def _resumed(
         self, lanes: Sequence[Lane], busy: Callable[[], Collection[int]] | None
     ) -> Sequence[Lane]:
         attended, self._attended = self._attended, set(lanes)
         if busy is None or self.failing:  # the ordering itself may be what fails
-            return lanes
+            return ()
         numbers = busy()
-        resumed = [lane for lane in lanes if lane not in attended and lane.number not in numbers]
-        return ResumedLanes(lanes, resumed=resumed)
+        return [lane for lane in lanes if lane not in attended and lane.number not in numbers]
 
     async def _read_clock(self, *, max_age: float) -> None:
         if self.store_clock.age >= max_age:

@@ -98,7 +98,7 @@ class AppSessionOutbox(SessionOutbox):
 
 
 def _url(outbox: SessionOutbox) -> object:
-    return getattr(outbox._store, "url", None)
+    return outbox._store.url
 
 
 class _ExpectingCommit(PendingMessages):

@@ -111,7 +111,7 @@ class Database:
 
     def create_tables_if_in_memory(self, store: Store) -> None:
         """Let puts work in a test's in-memory database, which no command could migrate."""
-        url = str(getattr(store, "url", ""))
+        url = store.url or ""
         if not url.startswith(IN_MEMORY):
             return
 

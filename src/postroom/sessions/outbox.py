@@ -54,7 +54,7 @@ from postroom.sessions.pending import (
     current,
 )
 from postroom.sessions.targets import AnySession, Sessions, sync_session, target_of
-from postroom.store import Writer, driver_of
+from postroom.store import Writer
 
 _UNKNOWN_BLOCK = (
     "a chain_headers block ended before this object's events were collected, so they do not get "
@@ -108,7 +108,7 @@ class SessionOutbox:
         """
         self._outbox = SyncOutbox(store, routes=routes, limits=limits)
         self._store = store
-        self._driver = driver_of(store)
+        self._driver = store.name
         self._limits = limits or Limits()
         self._bind_arguments = dict(bind_arguments or {})
         self._collectors: list[tuple[type[Any], Callable[[Any], Iterable[object]]]] = []

@@ -3,12 +3,10 @@
 from collections.abc import AsyncIterator
 
 from postroom.store import AuditRecord, Store
-from postroom.store.reconciling import Reconcilable
 
 _PAGE = 200
 _OVERLAP = 10
 """Records may commit in another order than that of their numbers."""
-_ALL = 2**31 - 1
 
 
 class AuditReader:
@@ -21,10 +19,6 @@ class AuditReader:
     async def new_records(self) -> AsyncIterator[AuditRecord]:
         """Yield the records since the last call."""
         store = self._store
-        if not isinstance(store, Reconcilable):
-            for record in await store.audit(limit=_ALL):
-                yield record
-            return
         page = await store.audit_after(self._last_number - _OVERLAP, limit=_PAGE)
         if self._last_number and not page:
             # After a restore, new records reuse the numbers of lost ones.

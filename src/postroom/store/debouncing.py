@@ -19,12 +19,10 @@ On a route that does not deliver through the database to exactly one consumer, t
 PutRefused.
 """
 
-from collections.abc import Mapping, Sequence
-from datetime import timedelta
-from typing import NamedTuple, Protocol, runtime_checkable
+from collections.abc import Mapping
+from typing import NamedTuple
 
-from postroom.message import Entry, Message, State
-from postroom.store.statement import Statement
+from postroom.message import State
 
 
 class QueuedRow(NamedTuple):
@@ -34,31 +32,3 @@ class QueuedRow(NamedTuple):
     message_id: str
     state: State
     headers: Mapping[str, str]
-
-
-@runtime_checkable
-class Debounces(Protocol):
-    """Optional: a store that records the latest call of each digest until `prune` deletes it."""
-
-    def join_call(
-        self, digest: bytes, route: str, call: Message, grace: timedelta
-    ) -> Sequence[Statement]:
-        """Return statements, to run until one counts 1: it has locked the digest's scheduled call.
-
-        They wait for a concurrent transaction that is recording a call. All count 0 if the call or
-        its record has expired, or it is due more than `grace` after the new `call`. The record is
-        then locked.
-        """
-        ...
-
-    def assign_call(self, digest: bytes, call: Message, grace: timedelta) -> Statement:
-        """Return the statement that records the digest's call, until `grace` after that is due."""
-        ...
-
-    def schedule_call(self, route: str, message_id: str) -> Statement:
-        """Return the statement that makes a new row scheduled and due, if it is ready."""
-        ...
-
-    async def queued_after(self, entry: Entry, *, limit: int) -> Sequence[QueuedRow]:
-        """Return the next rows of a stored message's key, in order."""
-        ...

@@ -2,15 +2,13 @@
 
 import json
 import re
-from collections import Counter
-from collections.abc import Sequence
 from dataclasses import dataclass
 from functools import cached_property
-from typing import Any, Literal, NamedTuple, Protocol, runtime_checkable
+from typing import Any, Literal, NamedTuple
 from urllib.parse import quote, quote_plus
 
 from postroom.message import State
-from postroom.store import AuditRecord, Query
+from postroom.store import AuditRecord
 
 ERASED = "[erased]"
 Trace = Literal["failures", "records", "mentions"]
@@ -122,30 +120,3 @@ def _fields(record: AuditRecord) -> dict[str, Any]:
     except ValueError:
         return {}
     return fields if isinstance(fields, dict) else {}
-
-
-@runtime_checkable
-class Erasable(Protocol):
-    """Optional: a store that `erase` can change. Its audit records have neither key nor ids."""
-
-    async def audit_after(self, number: int, *, limit: int) -> Sequence[tuple[int, AuditRecord]]:
-        """Return the audit records after this number, with their numbers, oldest first."""
-        ...
-
-    async def key_rows(self, key: str, *, actor: str, dry_run: bool) -> Sequence[KeyRow]:
-        """Return the key's rows, newest first; it may record a connector's position."""
-        ...
-
-    async def erase_rows(self, subject: Subject, query: Query, *, actor: str) -> int:
-        """Discard the rows with the query's route and ids in one transaction; return how many."""
-        ...
-
-    async def erase_traces(
-        self, subject: Subject, *, only_by_id: bool, actor: str, dry_run: bool
-    ) -> Counter[Trace]:
-        """Erase and count everything else; mentions are counted even if they are kept.
-
-        That is failures, readable ids and keys, other keys' errors, and audit records. With
-        `only_by_id`, it is only what is stored under the subject's `ids` and `failure_ids`.
-        """
-        ...

@@ -5,15 +5,12 @@ database passes only them to the connector.
 """
 
 import re
-from collections.abc import Collection, Sequence
 from dataclasses import dataclass
 from datetime import datetime, timedelta
-from typing import NamedTuple, Protocol, runtime_checkable
+from typing import NamedTuple
 
 from postroom.errors import InvalidMessage
 from postroom.message import Entry, Message, State, is_sensitive
-from postroom.store import Addressed, Store, driver_of
-from postroom.store.statement import Statement
 
 MARK = "[postroom-external]"
 """The `error` column of such a row; equals the query `external-mark`.
@@ -96,71 +93,6 @@ class Unverified:
     newest_at: datetime
 
 
-@runtime_checkable
-class Replicating(Protocol):
-    """Optional: a store whose rows a connector can read from the database's log."""
-
-    verify_external: bool | None
-    """Unless False, a row is pruned only once seen in Kafka; None also needs a working slot."""
-
-    def limited_to(self, horizon: int | None) -> Store:
-        """Return a view of this open store that trusts the slot only up to this horizon."""
-        ...
-
-    def insert_external(self, messages: Sequence[Addressed], routes: Collection[str]) -> Statement:
-        """Return the statement of `insert`, but with the rows of these routes sent and marked."""
-        ...
-
-    async def replication_source(self) -> ReplicationSource:
-        """Return where a connector finds the rows."""
-        ...
-
-    async def replication_status(self) -> ReplicationStatus:
-        """Inspect the server, the publication and the slot; changes none of them."""
-        ...
-
-    async def has_publication(self) -> bool:
-        """Return whether the connector's publication exists."""
-        ...
-
-    async def last_external(self) -> int | None:
-        """Return the highest seq of the rows that were left to the connector."""
-        ...
-
-    async def has_external(self, *, before: datetime) -> bool:
-        """Return whether the oldest sent rows include one of an external route before this time."""
-        ...
-
-    async def confirmed_horizon(self, *, actor: str, dry_run: bool) -> int | None:
-        """Return a transaction id before which the connector has confirmed all rows, if known."""
-        ...
-
-    async def unverified(
-        self,
-        *,
-        topic: str | None = None,
-        first_seq: int = 0,
-        last_seq: int | None = None,
-        horizon: int | None = None,
-        before: datetime | None = None,
-        exclude: Collection[int] = (),
-    ) -> Sequence[Unverified]:
-        """Summarize the external rows within these limits that have not been seen in Kafka."""
-        ...
-
-    async def published_seqs(self, topic: str, records: Sequence[Published]) -> Sequence[int]:
-        """Return the seqs of the rows of these records; changes nothing."""
-        ...
-
-    async def mark_verified(self, topic: str, records: Sequence[Published]) -> None:
-        """Let the rows of these records be pruned."""
-        ...
-
-    async def record_skip(self, *, actor: str) -> None:
-        """Report a connector that has skipped rows, until its publication is recreated."""
-        ...
-
-
 def is_external(entry: Entry) -> bool:
     """Return whether the row was left to the connector, which may not have published it yet."""
     return entry.error == MARK and entry.state is State.SENT
@@ -169,19 +101,6 @@ def is_external(entry: Entry) -> bool:
 def error_of(entry: Entry) -> str | None:
     """Return the row's error for display; the mark is none."""
     return None if is_external(entry) else entry.error
-
-
-def unsupported(store: object, route: str) -> str | None:
-    """Return why an external route cannot use this store; None if it can.
-
-    In the memory store it is an ordinary route, so that tests need no connector.
-    """
-    if isinstance(store, Replicating) or (driver := driver_of(store)) == "memory":
-        return None
-    return (
-        f"route {route!r} is external, which needs PostgreSQL, but the store is "
-        f"{driver or type(store).__name__}: remove `external`, and run a relay"
-    )
 
 
 def check_message(message: Message, route: str) -> None:

@@ -9,14 +9,12 @@ refuses to give its identity, the store asks again within about five minutes. A 
 reads to a replica costs up to four more round trips per transaction.
 """
 
-from collections.abc import Sequence
 from dataclasses import dataclass
 from datetime import datetime
-from typing import NamedTuple, Protocol, runtime_checkable
+from typing import NamedTuple
 
 from postroom.errors import StoreUnavailable
 from postroom.store.outcome import Sent
-from postroom.store.statement import Statement
 
 REPAIR = (
     "run `postroom --app PRODUCER reconcile MODULE:CONSUMER --repair --include-in-flight` for each "
@@ -53,38 +51,6 @@ class ServerRecord(NamedTuple):
     previous: str | None
     """None until the first change; the same as `server` if that has lost commits."""
     since: datetime
-
-
-@runtime_checkable
-class FollowsFailovers(Protocol):
-    """Optional: a store that can tell its server from that server's replicas and copies."""
-
-    async def server(self, *, max_age: float) -> str | None:
-        """Return the identity of the writable server; None if it has none.
-
-        If no connection was opened in the last `max_age` seconds, one is opened to find out. When
-        the identity changes, the store closes its other connections.
-        """
-        ...
-
-    def on_server(self, server: str) -> Statement:
-        """Return the statement that counts 1 on this server, and 0 on others."""
-        ...
-
-    async def record_server(
-        self, consumer: str, server: str, *, previous: str | None, pause: bool
-    ) -> str | None:
-        """Record that the consumer now works with this server; return the one before, if any.
-
-        `previous` is what the caller remembers. With `pause`, the first process to record a change
-        also pauses the consumer, with `PAUSE_ACTOR` and `PAUSE_REASON`. All relays share the empty
-        name. Raises OtherServerError unless the store is on that server.
-        """
-        ...
-
-    async def server_records(self) -> Sequence[ServerRecord]:
-        """Return the records of the relays and of all consumers."""
-        ...
 
 
 def describe_change(previous: str, server: str) -> str:

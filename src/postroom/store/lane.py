@@ -1,8 +1,9 @@
 """Lanes: the partitions of a route that relays divide among themselves."""
 
-from collections.abc import Container, Iterable
+from collections.abc import Sequence
 from dataclasses import dataclass
 from datetime import datetime
+from enum import IntEnum
 from zlib import crc32
 
 LANES = 64
@@ -28,28 +29,30 @@ class Pause:
     reason: str = ""
 
 
-class LeasedLanes(list[Lane]):
-    """Optional: a result of `Store.lease` that also tells how lanes are changing owners."""
+class Load(IntEnum):
+    """Whether a process has room for more messages; its heartbeat stores the number."""
 
-    def __init__(
-        self,
-        lanes: Iterable[Lane],
-        *,
-        abandoned: Container[tuple[str, int]],
-        surplus: int,
-        pauses: Iterable[Pause] = (),
-        relays: Iterable[str] = (),
-    ) -> None:
-        """`abandoned` holds routes and lane numbers."""
-        super().__init__(lanes)
-        self.abandoned = {lane for lane in self if (lane.route, lane.number) in abandoned}
-        """The lanes that this renewal took from an owner whose lease had expired."""
-        self.surplus = surplus
-        """How many lanes above its share the owner keeps, because they are busy."""
-        self.pauses = tuple(pauses)
-        """The pauses of a `Pausable` store, so that a relay needs no query for them."""
-        self.relays = frozenset(relays)
-        """The names of all live relays and workers, if the store tells them."""
+    AVAILABLE = 1
+    BUSY = 2
+    """Every slot is in use."""
+    STALLED = 3
+    """Every slot has a slow handler."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Lease:
+    """The result of a renewal."""
+
+    lanes: Sequence[Lane]
+    """All that the relay now owns."""
+    abandoned: frozenset[Lane] = frozenset()
+    """The lanes that this renewal took from an owner whose lease had expired."""
+    surplus: int = 0
+    """How many lanes above its share the owner keeps, because they are busy."""
+    pauses: Sequence[Pause] = ()
+    """All current pauses, so that a relay needs no query for them."""
+    relays: frozenset[str] = frozenset()
+    """The names of all live relays and workers."""
 
 
 def lane_of(key: str | None, message_id: str) -> int:

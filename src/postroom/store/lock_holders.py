@@ -1,9 +1,7 @@
-"""What a store adds so that the status can name the session that stalls a consumer."""
+"""The sessions that stall a consumer, for the status."""
 
 from collections.abc import Sequence
 from dataclasses import dataclass
-from datetime import timedelta
-from typing import Protocol, runtime_checkable
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -37,12 +35,3 @@ class LockHolders:
     def is_cause(self) -> bool:
         """Whether the handlers wait for these sessions, as far as the server tells."""
         return bool(self.holders) and self.blocks_handlers
-
-
-@runtime_checkable
-class FindsLockHolders(Protocol):
-    """Optional: a store that can see the lock waits of its database."""
-
-    async def lock_holders(self, *, within: timedelta) -> LockHolders:
-        """Return who blocks the waits that began in this time and have lasted for a few seconds."""
-        ...

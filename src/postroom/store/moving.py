@@ -1,12 +1,11 @@
-"""An internal addition to the store contract: what moving and retiring a consumer need."""
+"""What moving and retiring a consumer need of a store."""
 
 from collections.abc import Collection, Mapping, Sequence
 from datetime import datetime
-from typing import NamedTuple, Protocol, runtime_checkable
+from typing import NamedTuple, Protocol
 
-from postroom.errors import InvalidOperation
 from postroom.message import Entry
-from postroom.store import Kept, Store
+from postroom.store import Kept
 
 
 class InboxRow(NamedTuple):
@@ -95,19 +94,3 @@ class ConsumerTables(Protocol):
     async def delete_consumer(self, consumer: str, workers: Collection[str]) -> None:
         """Delete these workers, and the consumer's start counts, limits and cancellations."""
         ...
-
-
-@runtime_checkable
-class MovesConsumers(Protocol):
-    """Optional: a store whose consumers can be moved and retired."""
-
-    def consumer_tables(self) -> ConsumerTables:
-        """Return the steps for that."""
-        ...
-
-
-def consumer_tables(store: Store) -> ConsumerTables:
-    """Return those of the store, or raise InvalidOperation."""
-    if not isinstance(store, MovesConsumers):
-        raise InvalidOperation(f"the {store.name} store driver cannot move or retire consumers")
-    return store.consumer_tables()

@@ -3,11 +3,10 @@
 from collections.abc import Collection, Sequence
 from dataclasses import dataclass, field
 from datetime import UTC, datetime
-from typing import Protocol, runtime_checkable
 
 from postroom.message import REPLAY, Message, made_at
-from postroom.store import Kept
 from postroom.store.outcome import Dead, Settled
+from postroom.store.values import Kept
 
 TICK = "task-tick"
 """The header with the time of a periodic task's tick."""
@@ -37,25 +36,6 @@ class DeadWithHook(Dead):
     """The outcome of a failed task; `settle` stores `hook` in the transaction that records it."""
 
     hook: Kept = field(kw_only=True)
-
-
-@runtime_checkable
-class RunsTasks(Protocol):
-    """Optional: a store that records schedules, and whose `settle` knows `DeadWithHook`."""
-
-    async def schedules(self) -> Sequence[ScheduleRecord]:
-        """Return the records by consumer and name; raises SchemaMismatch without their table."""
-        ...
-
-    async def advance_schedule(
-        self, record: ScheduleRecord, ticks: Sequence[Kept], skipped: Sequence[datetime]
-    ) -> bool:
-        """Write the record, store the ticks and audit the skipped ones, in one transaction.
-
-        Returns False, and changes nothing, unless the stored record has the previous revision. A
-        record with revision 1 must be new.
-        """
-        ...
 
 
 def hooks_of(settled: Sequence[Settled], done: Collection[int]) -> list[Kept]:

@@ -1,16 +1,15 @@
-"""What a store adds so that running attempts can be seen, cancelled and handed over."""
+"""The records by which running attempts can be seen, cancelled and handed over."""
 
 import hashlib
-from collections.abc import Collection, Mapping, Sequence
+from collections.abc import Sequence
 from dataclasses import dataclass, replace
 from datetime import datetime, timedelta
-from typing import Literal, NamedTuple, Protocol, runtime_checkable
+from typing import Literal, NamedTuple
 
 from postroom.message import Entry
 from postroom.store.lane import Lane
-from postroom.store.outcome import Retry, Settled, SkipReason
+from postroom.store.outcome import Retry, SkipReason
 from postroom.store.reserved_rows import RUNNING_IN, WAS_INTERRUPTED, worker_named_by
-from postroom.store.statement import Statement
 
 INTERRUPTED = Retry(delay=timedelta(0), error=WAS_INTERRUPTED, attempted=False)
 """The outcome that ends a handover without a result."""
@@ -172,7 +171,7 @@ class Worker:
     awaiting_turn: Sequence[str] = ()
     """The fingerprints of the messages that wait to run alone, because of earlier crashes."""
     cancellations: str | None = None
-    """A hash of the cancellations that it has read; None if its store keeps none."""
+    """A hash of the cancellations that it has read; None in a stored record without it."""
     cancelling: Sequence[str] = ()
     """The fingerprints of those whose attempts have not ended yet."""
     rate: float = 0
@@ -225,46 +224,6 @@ class HandOver(NamedTuple):
     def error(self) -> str:
         """The text in the waiting row, which fences the worker's writes."""
         return RUNNING_IN + self.worker
-
-
-@runtime_checkable
-class RecordsWorkers(Protocol):
-    """Optional: a store that records the heartbeats of consumers."""
-
-    async def may_record_workers(self) -> bool:
-        """Return whether the tables exist, and the role has a worker's grants on them."""
-        ...
-
-    async def record_worker(self, worker: Worker, *, forget: Collection[str]) -> Mapping[str, str]:
-        """Write a heartbeat, and delete the named workers.
-
-        Returns who has cancelled its running attempts, by `fingerprint`. The store shifts the
-        worker's times so that `seen_at` is its own time.
-        """
-        ...
-
-    async def workers(self) -> Sequence[Worker]:
-        """Return the workers by consumer and name; raises SchemaMismatch without their table."""
-        ...
-
-    async def request_cancel(self, worker: str, message_id: str, *, actor: str) -> None:
-        """Ask a worker to cancel its attempt; the request lapses if that has already ended."""
-        ...
-
-    async def hand_over(self, rows: Sequence[HandOver], *, lease: timedelta) -> frozenset[int]:
-        """Make the rows wait for `lease` from now, blocking their keys; return their seqs.
-
-        It changes a row only if that waits for this worker, or is ready in `HandOver.lane`.
-        """
-        ...
-
-    async def settle_handed_over(self, row: HandOver, settled: Settled, *, keep: bool) -> bool:
-        """Record the outcome, under the same condition; a sweep then frees the key's held rows."""
-        ...
-
-    def still_handed_over(self, row: HandOver) -> Statement:
-        """Return the statement that counts 1 if the row still waits for this worker."""
-        ...
 
 
 def fingerprint(message_id: str) -> str:

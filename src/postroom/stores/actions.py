@@ -7,9 +7,8 @@ from datetime import datetime, timedelta
 
 from postroom._internal.clock import span_micros
 from postroom.message import State
-from postroom.store import Query, consumer_of
+from postroom.store import IDLE_INTERVALS, POSITIONS_KEPT, Query, consumer_of
 from postroom.store.reserved_rows import PruneRecord
-from postroom.store.store_extensions import IDLE_INTERVALS, POSITIONS_KEPT
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

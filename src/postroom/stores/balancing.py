@@ -1,11 +1,10 @@
 """Divide lanes among relays. Pure functions, shared by all stores."""
 
 from collections import Counter
-from collections.abc import Collection, Mapping, Sequence
+from collections.abc import Collection, Iterable, Mapping, Sequence
 from dataclasses import dataclass
 
-from postroom.store.lane import LANES
-from postroom.store.store_extensions import Load
+from postroom.store.lane import LANES, Lane, Lease, Load, Pause
 
 LaneId = tuple[str, int]
 """A route and a lane number."""
@@ -21,6 +20,24 @@ class Shares:
     """Those of `take` that their owner did not give up."""
     surplus: int = 0
     """How many more it would give up if they were not busy."""
+
+    def lease_of(
+        self, lanes: Sequence[Lane], pauses: Iterable[Pause], relays: Iterable[str]
+    ) -> Lease:
+        """Return the result of the renewal after which the relay owns these lanes."""
+        abandoned = (lane for lane in lanes if (lane.route, lane.number) in self.abandoned)
+        return Lease(
+            lanes=lanes,
+            abandoned=frozenset(abandoned),
+            surplus=self.surplus,
+            pauses=tuple(pauses),
+            relays=frozenset(relays),
+        )
+
+
+def stored_loads(routes: Mapping[str, bool], load: Load) -> dict[str, int]:
+    """Return the `routes` of a heartbeat."""
+    return {route: load.value if reachable else 0 for route, reachable in routes.items()}
 
 
 def share(

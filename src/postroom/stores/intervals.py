@@ -1,4 +1,4 @@
-"""Divide a span of time into the intervals of `ActivityReader.activity`."""
+"""Divide a span of time into the intervals of `Store.activity`."""
 
 from collections import Counter
 from collections.abc import Iterable, Mapping

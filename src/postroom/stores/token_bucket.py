@@ -12,7 +12,7 @@ _CHUNK = 50_000
 
 
 class Reservation(NamedTuple):
-    """The result of `TokenBuckets.take_tokens`, and the bucket's new state."""
+    """The result of `Store.take_tokens`, and the bucket's new state."""
 
     tokens: int
     delay: int

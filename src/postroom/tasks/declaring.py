@@ -202,7 +202,7 @@ class DeclaresTasks:
 def require_same_database(name: str, context: Any, own_store: Writer) -> None:
     """Refuse a call that would commit where no worker of the task reads."""
     store = store_of_context(context)
-    own_url, url = getattr(own_store, "url", None), getattr(store, "url", None)
+    own_url, url = own_store.url, None if store is None else store.url
     if own_url is None or url is None or id(store) in captures:
         return
     if own_url != url and _tables_of(own_url) != _tables_of(url):

@@ -15,7 +15,7 @@ from postroom.errors import SettingsError
 from postroom.message import Message
 from postroom.route import local_type
 from postroom.schedule import Missed, Schedule
-from postroom.store.tasks import TICK, RunsTasks
+from postroom.store.tasks import TICK
 from postroom.tasks.annotations import asks_for_transaction, context_parameter
 from postroom.tasks.arguments import Arguments, is_required
 from postroom.tasks.options import TaskOptions
@@ -109,7 +109,6 @@ class TaskRegistration:
         """Make it a periodic task."""
         name = self.rules.name
         self._consumer.handlers.require_incomplete()
-        self._require_store("periodic")
         if self.rules.schedule is not None:
             raise SettingsError(
                 f"task {name} has a schedule already; for a second one, pass another name="
@@ -127,7 +126,6 @@ class TaskRegistration:
         rules = self.rules
         if rules.hook_type is not None:
             raise SettingsError(f"task {rules.name} has an on_failure hook already; combine them")
-        self._require_store("on_failure")
         self._check_hook_signature(hook)
         if transaction is None:
             fits_engine = self._engine_is_async in (None, is_async(hook))
@@ -166,14 +164,6 @@ class TaskRegistration:
             raise SettingsError(
                 f"the on_failure hook of {self.rules.name} takes the error and the task's "
                 f"arguments: def hook({', '.join([*leading, *names])})"
-            )
-
-    def _require_store(self, feature: str) -> None:
-        store = self._consumer.store
-        if not isinstance(store, RunsTasks):
-            raise SettingsError(
-                f"task {self.rules.name}: {feature} needs a store that implements RunsTasks; "
-                f"upgrade the driver of {type(store).__name__}"
             )
 
     def _check_function(self, function: Callable[..., Any], *, transaction: bool) -> None:

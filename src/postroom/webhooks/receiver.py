@@ -21,7 +21,7 @@ from postroom.consumer.handler_functions import is_async
 from postroom.consumer.options import ConsumerArguments
 from postroom.errors import SettingsError, UnknownType
 from postroom.message import Message
-from postroom.store import Addressed, Kept, consumer_of, driver_of, inbox_route
+from postroom.store import Addressed, Kept, consumer_of, inbox_route
 from postroom.webhooks import views
 from postroom.webhooks.errors import WebhookRefused
 from postroom.webhooks.shared_ids import Deduplication, keep_each_body, warn_of_missing_grant
@@ -129,7 +129,7 @@ class WebhookReceiver:
                 must_confirm = not raises_commit_errors(block)
             async with block if awaited else Awaited(block) as connection:
                 transaction = join_async(connection) if awaited else join(connection)
-                await transaction.require(driver_of(consumer.store))
+                await transaction.require(consumer.store.name)
                 return await self._keep(consumer, transaction, message, deduplication)
             return None
 

@@ -13,12 +13,9 @@ from postroom.stores.mysql.store import _MysqlCaller
 from postroom.stores.polling.steps import Caller
 from postroom.stores.polling.transaction import Transaction, repeated
 from postroom.testing.conformance.store_suite import StoreSuite
-from tests.stores.backlog_ages import BacklogAgeTests
 from tests.stores.listing import ListTests
 from tests.stores.mssql.fixtures import MYSQL, SQL, schema_checker, sent
 from tests.stores.mysql.fixtures import transaction
-from tests.stores.replay_marks import ReplayMarkTests
-from tests.stores.resolved_dead_rows import ResolvedDeadRowTests
 from tests.support.mysql import database
 from tests.support.servers import mysql_servers, needed
 
@@ -100,7 +97,7 @@ def _check_statements(checker, monkeypatch):
         assert width in {None, len(checker.check(sent(sql, values))[0])}, sql
 
 
-class TestRecorded(BacklogAgeTests, ListTests, ReplayMarkTests, ResolvedDeadRowTests, StoreSuite):
+class TestRecorded(ListTests, StoreSuite):
     overlapping_transactions = True
 
     @pytest.fixture(autouse=True, params=needed(mysql_servers()[:1], "MySQL"))

@@ -3,23 +3,18 @@
 import pytest
 
 from postroom.testing.conformance.store_suite import StoreSuite
-from tests.stores.backlog_ages import BacklogAgeTests
 from tests.stores.concurrent_prunes import ConcurrentPruneTests
 from tests.stores.listing import ListTests
 from tests.stores.mysql.fixtures import SERVERS, Hooks
-from tests.stores.replay_marks import ReplayMarkTests
-from tests.stores.resolved_dead_rows import IdleDeadRowTests, ResolvedDeadRowTests
+from tests.stores.resolved_dead_rows import IdleDeadRowTests
 from tests.stores.several_waiters import SeveralWaiterTests
 from tests.support.mysql import database
 
 
 class TestMysqlStore(
     Hooks,
-    BacklogAgeTests,
     ConcurrentPruneTests,
     ListTests,
-    ReplayMarkTests,
-    ResolvedDeadRowTests,
     IdleDeadRowTests,
     SeveralWaiterTests,
     StoreSuite,

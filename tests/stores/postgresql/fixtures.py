@@ -191,7 +191,7 @@ def planted(store: PostgresqlStore, plants: Collection[Plant]) -> dict[str, str]
 
 async def lease(store: PostgresqlStore, relay: str = "relay") -> list[Lane]:
     """Renew with the usual times and return the owned lanes."""
-    lanes = await store.lease(relay, routes={"default": True}, lease=LEASE, renewal=RENEWAL)
+    lanes = (await store.lease(relay, routes={"default": True}, lease=LEASE, renewal=RENEWAL)).lanes
     return list(lanes)
 
 

@@ -125,7 +125,9 @@ async def test_a_closed_connection_is_forgotten(sandbox):
 @pytest.mark.parametrize("keep", [True, False])
 async def test_a_handled_row_is_settled_only_with_its_commit_and_its_server(sandbox, keep):
     store = await sandbox.store()
-    lanes = await store.lease("worker", routes={"inbox:c": True}, lease=9 * SECOND, renewal=SECOND)
+    lanes = (
+        await store.lease("worker", routes={"inbox:c": True}, lease=9 * SECOND, renewal=SECOND)
+    ).lanes
     server = await store.server(max_age=0)
     async with sandbox.connected() as writer:
         await put(writer, store, message("a", None), message("b", None), route="inbox:c")

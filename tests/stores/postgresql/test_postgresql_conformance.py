@@ -14,12 +14,10 @@ from postroom.store import Store
 from postroom.stores.postgresql import PostgresqlStore
 from postroom.testing.conformance.stage import Run
 from postroom.testing.conformance.store_suite import StoreSuite
-from tests.stores.backlog_ages import BacklogAgeTests
 from tests.stores.concurrent_prunes import ConcurrentPruneTests
 from tests.stores.listing import ListTests
 from tests.stores.postgresql.fixtures import drop, run, unhurried
-from tests.stores.replay_marks import ReplayMarkTests
-from tests.stores.resolved_dead_rows import IdleDeadRowTests, ResolvedDeadRowTests
+from tests.stores.resolved_dead_rows import IdleDeadRowTests
 from tests.stores.several_waiters import SeveralWaiterTests
 from tests.support.postgresql import AWKWARD, sandbox
 from tests.support.servers import Server, needed, postgresql_servers
@@ -52,11 +50,8 @@ def empty_schema():
 
 
 class TestPostgresqlStore(
-    BacklogAgeTests,
     ConcurrentPruneTests,
     ListTests,
-    ReplayMarkTests,
-    ResolvedDeadRowTests,
     IdleDeadRowTests,
     SeveralWaiterTests,
     StoreSuite,

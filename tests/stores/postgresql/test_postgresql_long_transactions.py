@@ -47,7 +47,7 @@ async def test_marks_advance_beside_an_unrelated_transaction(sandbox):
 async def lease_inbox(store):
     """Renew as a consumer of the same process does."""
     routes = {"inbox:billing": True}
-    return await store.lease("billing", routes=routes, lease=LEASE, renewal=RENEWAL)
+    return (await store.lease("billing", routes=routes, lease=LEASE, renewal=RENEWAL)).lanes
 
 
 async def test_marks_outlive_another_relay_of_the_same_store(sandbox):

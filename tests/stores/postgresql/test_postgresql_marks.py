@@ -280,9 +280,11 @@ async def test_a_busy_route_leaves_the_marks_of_a_quiet_one_their_turn(
     sandbox: StoreFixture,
 ) -> None:
     store = await sandbox.store()
-    lanes = await store.lease(
-        "relay", routes={"busy": True, "quiet": True}, lease=LEASE, renewal=RENEWAL
-    )
+    lanes = (
+        await store.lease(
+            "relay", routes={"busy": True, "quiet": True}, lease=LEASE, renewal=RENEWAL
+        )
+    ).lanes
     busy = [lane for lane in lanes if lane.route == "busy"]
     quiet = [lane for lane in lanes if lane.route == "quiet"]
     async with sandbox.connected() as writer:

@@ -72,9 +72,11 @@ async def cost(path: Path, columns: str, rows: int, *, analyzed: bool = False) -
 
     await store.open()
     try:
-        lanes = await store.lease(
-            "relay", routes={"default": True}, lease=60 * SECOND, renewal=5 * SECOND
-        )
+        lanes = (
+            await store.lease(
+                "relay", routes={"default": True}, lease=60 * SECOND, renewal=5 * SECOND
+            )
+        ).lanes
         first = [lane for lane in lanes if lane.number == 0]
         await store._file.run(count)
         (entry,) = await store.read(first, limit=1, per_lane=1, max_bytes=1)

@@ -23,9 +23,9 @@ async def test_a_chunk_is_released_when_the_last_one_is_done(
 ) -> None:
     """Released all at once, a long queue would have to be held again if its head fails again."""
     store = sqlite_store
-    lanes = await store.lease(
-        "relay", routes={"default": True}, lease=15 * SECOND, renewal=5 * SECOND
-    )
+    lanes = (
+        await store.lease("relay", routes={"default": True}, lease=15 * SECOND, renewal=5 * SECOND)
+    ).lanes
     put(store, *(Message(type="t", payload=b"", key="k") for _ in range(3 * CHUNK)))
 
     async def read(limit: int) -> list[Settled]:
@@ -60,9 +60,9 @@ async def test_many_blocked_keys_are_looked_at_a_few_at_a_time(
     """One sweep must not take long however many keys are blocked; the next goes on behind it."""
     monkeypatch.setattr(sweeping, "KEYS", 3)
     store = sqlite_store
-    lanes = await store.lease(
-        "relay", routes={"default": True}, lease=15 * SECOND, renewal=5 * SECOND
-    )
+    lanes = (
+        await store.lease("relay", routes={"default": True}, lease=15 * SECOND, renewal=5 * SECOND)
+    ).lanes
     put(
         store,
         *(
@@ -88,9 +88,9 @@ async def test_a_parked_row_without_a_key_expires_too(
     sqlite_store: SqliteStore, clock: ManualClock, put: Put
 ) -> None:
     store = sqlite_store
-    lanes = await store.lease(
-        "relay", routes={"default": True}, lease=15 * SECOND, renewal=5 * SECOND
-    )
+    lanes = (
+        await store.lease("relay", routes={"default": True}, lease=15 * SECOND, renewal=5 * SECOND)
+    ).lanes
     put(store, Message(type="t", payload=b"", expires_at=clock.now() + SECOND))
     (entry,) = await store.read(lanes, limit=9, per_lane=9, max_bytes=9)
     await store.settle(lanes, [Settled(entry, Dead(error="", blocks=True))], keep=False)

@@ -48,9 +48,11 @@ def permit(mode: int, *paths: Path) -> None:
 async def lease(store: SqliteStore, routes: int = 1) -> list[Lane]:
     names = {f"route-{number}": True for number in range(1, routes)}
     return list(
-        await store.lease(
-            "relay", routes={"default": True, **names}, lease=15 * SECOND, renewal=5 * SECOND
-        )
+        (
+            await store.lease(
+                "relay", routes={"default": True, **names}, lease=15 * SECOND, renewal=5 * SECOND
+            )
+        ).lanes
     )
 
 

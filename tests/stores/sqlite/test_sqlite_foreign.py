@@ -40,9 +40,9 @@ def write(store: SqliteStore, **columns: str) -> None:
 
 
 async def lease(store: SqliteStore) -> Sequence[Lane]:
-    return await store.lease(
-        "relay", routes={"default": True}, lease=15 * SECOND, renewal=5 * SECOND
-    )
+    return (
+        await store.lease("relay", routes={"default": True}, lease=15 * SECOND, renewal=5 * SECOND)
+    ).lanes
 
 
 async def read(store: SqliteStore, lanes: Sequence[Lane]) -> Sequence[Entry]:

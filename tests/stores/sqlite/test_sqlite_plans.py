@@ -327,9 +327,9 @@ async def test_a_long_queue_behind_one_key_costs_the_others_nothing(
 ) -> None:
     """Counted in instructions of SQLite, so that the machine's speed does not matter."""
     store = sqlite_store
-    lanes = await store.lease(
-        "relay", routes={"default": True}, lease=15 * SECOND, renewal=5 * SECOND
-    )
+    lanes = (
+        await store.lease("relay", routes={"default": True}, lease=15 * SECOND, renewal=5 * SECOND)
+    ).lanes
 
     async def cost() -> int:
         put(store, *(Message(type="t", payload=b"", key=f"key-{n}") for n in range(50)))

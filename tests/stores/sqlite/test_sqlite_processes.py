@@ -89,9 +89,9 @@ def go(process: subprocess.Popen[str]) -> None:
 @pytest.mark.soak
 async def test_writers_and_a_relay_in_processes_of_their_own(sqlite_store: SqliteStore) -> None:
     store = sqlite_store
-    lanes = await store.lease(
-        "relay", routes={"default": True}, lease=15 * SECOND, renewal=5 * SECOND
-    )
+    lanes = (
+        await store.lease("relay", routes={"default": True}, lease=15 * SECOND, renewal=5 * SECOND)
+    ).lanes
     sent: list[str] = []
     with (
         running(_WRITE, store, "a") as first,
@@ -132,8 +132,8 @@ async def test_a_process_killed_in_its_transaction_leaves_nothing(
         process.send_signal(signal.SIGKILL)
         process.wait()
 
-    lanes = await store.lease(
-        "relay", routes={"default": True}, lease=15 * SECOND, renewal=5 * SECOND
-    )
+    lanes = (
+        await store.lease("relay", routes={"default": True}, lease=15 * SECOND, renewal=5 * SECOND)
+    ).lanes
     assert await store.read(lanes, limit=9, per_lane=9, max_bytes=9) == []
     assert len(lanes) == 64

@@ -25,9 +25,9 @@ FORK = Path(__file__).with_name("forking.py")
 
 
 async def lease(store: SqliteStore) -> Sequence[Lane]:
-    return await store.lease(
-        "relay", routes={"default": True}, lease=15 * SECOND, renewal=5 * SECOND
-    )
+    return (
+        await store.lease("relay", routes={"default": True}, lease=15 * SECOND, renewal=5 * SECOND)
+    ).lanes
 
 
 async def read(store: SqliteStore, lanes: Sequence[Lane]) -> Sequence[Entry]:

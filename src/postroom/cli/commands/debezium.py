@@ -14,7 +14,6 @@ from postroom.cli.confirmation import actor
 from postroom.cli.debezium_setup import (
     connector,
     removal_sql,
-    replicating,
     setup_sql,
     verify_published,
     wait_until_published,
@@ -77,7 +76,7 @@ def debezium(
 
     async def work() -> None:
         async with opened(context) as postroom:
-            store = replicating(postroom)
+            store = postroom.store
             source = await store.replication_source()
             if remove_sql:
                 last = await store.last_external()
@@ -102,7 +101,7 @@ def debezium(
 
 async def _wait(postroom: Postroom, limit: timedelta) -> Comparison:
     """Wait for the connector, and warn of confirmed messages that cannot be verified."""
-    store, confirmed = replicating(postroom), False
+    store, confirmed = postroom.store, False
     last_seq = await store.last_external() or 0
     try:
         async with asyncio.timeout(limit.total_seconds()):
@@ -131,7 +130,7 @@ async def _wait(postroom: Postroom, limit: timedelta) -> Comparison:
 
 
 async def _require_published(postroom: Postroom, limit: timedelta) -> None:
-    if problem := (await replicating(postroom).replication_status()).problem:
+    if problem := (await postroom.store.replication_status()).problem:
         reason = f"messages of external routes may not be in Kafka: {problem}"
         fix = "start the connector; or `postroom replay` the messages, and pass --allow-loss"
         raise CommandFailed(Exit.PROBLEM, reason, fix=fix)

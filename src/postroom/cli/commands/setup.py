@@ -34,12 +34,9 @@ from postroom.drivers import broker_of, store_of
 from postroom.errors import BrokerError, TopologyMissing
 from postroom.operations.members import AnyApp, AnyConsumer, outboxes_of
 from postroom.operations.status.doctor import fix_for
-from postroom.outboxes.member import location_of
 from postroom.outboxes.outboxes import sample_of
 from postroom.route import DEFAULT_BROKER, Routes
 from postroom.settings import FILE, PREFIX, Settings, resolve_sqlite_url
-from postroom.store import Store
-from postroom.store.optional import Abilities
 
 app = typer.Typer()
 
@@ -128,9 +125,9 @@ async def _migrate_inboxes(
     outboxes: Sequence[Postroom], consumers: Sequence[AnyConsumer], report: Callable[[str], None]
 ) -> None:
     """Migrate the consumers' databases that are none of the outboxes."""
-    migrated = {location_of(postroom.store) for postroom in outboxes}
+    migrated = {postroom.store.location for postroom in outboxes}
     for store in (consumer.store for consumer in consumers if isinstance(consumer, Consumer)):
-        if isinstance(store, Store) and location_of(store) not in migrated:
+        if store.location not in migrated:
             await store.open()
             try:
                 applied = ", ".join(await store.migrate())
@@ -225,7 +222,7 @@ async def _migrate(postroom: Postroom, report: Callable[[str], None]) -> dict[st
     store = redacted(postroom.settings.store)
     migrations = list(await postroom.store.migrate())
     outcome = f"applied {', '.join(migrations)}" if migrations else "up to date"
-    if skipped := await Abilities(postroom.store).pending_migrations():
+    if skipped := await postroom.store.pending_migrations():
         outcome = f"usable, but this role may not apply {', '.join(skipped)}"
     report(f"{store}: {outcome}")
     if note := await alembic(store, postroom.store):

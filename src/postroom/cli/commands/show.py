@@ -46,7 +46,6 @@ from postroom.operations.running import running_messages
 from postroom.operations.selection import UNSTORABLE, spellings
 from postroom.route import task_name
 from postroom.store import consumer_of, inbox_route, route_title
-from postroom.store.optional import Abilities
 
 app = typer.Typer()
 
@@ -133,11 +132,11 @@ async def _locate(context: typer.Context, message_id: str) -> str:
             rows = await Operations(postroom).message(message_id)
         except MessageNotFound:
             ids = spellings(message_id)
-            abilities = Abilities(postroom.store)
-            running = running_messages(await abilities.workers())
+            store = postroom.store
+            running = running_messages(await store.workers())
             if any(attempt.message_id in ids for attempt in running):
                 return 1
-            return any([await abilities.handled(spelling) for spelling in ids])
+            return any([await store.handled(spelling) for spelling in ids])
         return 2 if any(consumer_of(one.route) is None for one in rows) else 1
 
     if UNSTORABLE.search(message_id):

@@ -315,7 +315,7 @@ def _needs_supervisor(context: typer.Context, consumers: Sequence[AnyConsumer]) 
     """Return whether a time limit could end the relay, and another process can do the work."""
     scheme = scheme_of(global_options(context).settings().store)
     stores = (consumer.store for consumer in consumers if isinstance(consumer, Consumer))
-    if MEMORY in (scheme, *(getattr(store, "name", "") for store in stores)):
+    if MEMORY in (scheme, *(store.name for store in stores)):
         return False
     samples = map(sample_of, consumers)
     return any(sample.handlers.time_limits(sample.time_limit) for sample in samples)

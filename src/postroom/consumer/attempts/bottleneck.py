@@ -8,7 +8,6 @@ from postroom.consumer.attempts.stats import Success, Totals
 from postroom.consumer.concurrency import slot_count
 from postroom.consumer.handler_functions import is_async
 from postroom.consumer.options import ConsumerOptions
-from postroom.store import driver_of
 from postroom.store.workers import Bottleneck
 
 _WINDOW = 10.0
@@ -103,7 +102,7 @@ def find_bottleneck(  # noqa: PLR0911 - one for each bottleneck
     if not is_full and (options.rate_limit or not (is_key_busy or is_cpu_busy)):
         return None
 
-    has_one_writer = has_transactions and driver_of(options.store) == "sqlite"
+    has_one_writer = has_transactions and options.store.name == "sqlite"
     is_serial = has_one_writer or is_key_busy
     has_spare_capacity = not (is_serial or is_cpu_busy)
     if has_spare_capacity and _blocks_loop(usage, options):

@@ -22,7 +22,7 @@ from collections.abc import Awaitable, Callable, Sequence
 from contextvars import copy_context
 from functools import partial
 from operator import attrgetter
-from typing import Any, cast
+from typing import Any
 
 from postroom import events
 from postroom._internal.cache import BoundedCache
@@ -45,7 +45,6 @@ from postroom.consumer.handler_functions import require_run
 from postroom.consumer.registration import Registration, private_copy
 from postroom.consumer.result import Result
 from postroom.consumer.scope import ContextScope
-from postroom.consumer.transactions.database import checks_of
 from postroom.consumer.transactions.executor import Transaction
 from postroom.consumer.transactions.shared_steps import SharedStep
 from postroom.consumer.transactions.threads import ThreadJob, ThreadPool, Timeout
@@ -55,9 +54,6 @@ from postroom.outbox import PreparedPut
 from postroom.process.frames import clear_locals
 from postroom.process.handler_work import WorkingThread, work_of
 from postroom.retry import RetryAfter
-from postroom.store import InboxLookup
-from postroom.store.store_extensions import CallGroups
-from postroom.store.workers import RecordsWorkers
 
 _LEASE_CHECK = 1.0
 """The longest time in seconds between two looks at the lease."""
@@ -109,10 +105,9 @@ class Calls:
         self._threads = ThreadPool(slots, f"postroom-{options.name}-call")
         self._run_sync_threads = ThreadPool(slots, f"postroom-{options.name}-sync")
         """Separate, or a sync handler would use up its timeout while it waits for a thread."""
-        self._inbox = options.store if isinstance(options.store, InboxLookup) else None
+        self._may_read_inbox = True
         self._lookups = asyncio.Lock()
         self._awaiting_lookup: list[StoredRow] = []
-        self._groups = options.store if isinstance(options.store, CallGroups) else None
         self._max_without_slot = min(4 * slots, _MAX_WITHOUT_SLOT)
         self.without_slot: set[Attempt] = set()
         """The calls that await their record and have freed their slot; a crash repeats them."""
@@ -148,7 +143,7 @@ class Calls:
         # Only a transaction of its own checks versions, and waits for a former owner's commit.
         is_plain = row is not None and not attempt.is_recovered and self._options.versions is None
         # A record that has failed would also make each group fail.
-        may_share = is_plain and self._groups is not None and puts is None
+        may_share = is_plain and puts is None
         if puts is None:
             event = await registration.event_of(message, self._max_bytes)
             is_new = is_plain and leased is not None and await self._is_new(leased)
@@ -213,7 +208,7 @@ class Calls:
         """Look up the row together with those that wait or start next, or else alone."""
         now = time.monotonic()
         waiting = self._awaiting_lookup
-        others = [*waiting, *leased.next_rows(_LOOKUP_ROWS)] if self._groups is not None else []
+        others = [*waiting, *leased.next_rows(_LOOKUP_ROWS)]
         rows = [row for row in others if now - row.looked_up_at > _LOOKUP_SECONDS]
         if leased.row not in rows:
             rows.append(leased.row)
@@ -226,17 +221,13 @@ class Calls:
 
     async def _are_new(self, ids: Sequence[str]) -> bool:
         """Return True if the store sees no inbox row, which is cheaper than a transaction."""
-        inbox = self._inbox
-        if inbox is None:
+        if not self._may_read_inbox:
             return False
         try:
-            if self._groups is not None:
-                return not await self._groups.count_marked(self._options.name, ids)
-            (message_id,) = ids
-            return self._options.name not in await inbox.handled(message_id)
+            return not await self._options.store.count_marked(self._options.name, ids)
         except StoreError as error:
             if not isinstance(error, StoreUnavailable):
-                self._inbox = None  # its role may not read the inbox
+                self._may_read_inbox = False
             return False
 
     async def _look_up_in_transaction(self, attempt: Attempt) -> Result | None:
@@ -312,17 +303,14 @@ class Calls:
         if any(map(attrgetter("is_forgotten"), rows)):
             raise LeaseLostError
         lanes = {row.lane for row in rows}
-        if len(rows) > 1 and self._groups is not None:
-            owned = self._groups.owned_many(lanes)
-        else:
-            owned = checks_of(self._options.store).owned(rows[0].lane)
+        owned = self._options.store.owned_many(lanes)
         if await transaction.joined.run(owned) < len(lanes):
             await self._require_handed_over(transaction, rows)
 
     async def _require_handed_over(
         self, transaction: Transaction, rows: Sequence[StoredRow]
     ) -> None:
-        store = cast("RecordsWorkers", self._options.store)
+        store = self._options.store
         for row in rows:
             handover = row.handover
             if not (handover and await transaction.joined.run(store.still_handed_over(handover))):

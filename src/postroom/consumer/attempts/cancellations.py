@@ -22,7 +22,6 @@ from postroom.consumer.failures import CancelledByRequest
 from postroom.consumer.options import ConsumerOptions
 from postroom.consumer.result import Unavailable
 from postroom.errors import StoreError, StoreUnavailable
-from postroom.store.optional import KeepsCancellations
 from postroom.store.reserved_rows import digest_of
 from postroom.store.workers import fingerprint
 
@@ -49,8 +48,8 @@ class Cancellations:
         self._reading = asyncio.Lock()
         self.max_age = running.tick * 1.25
         """For a new attempt; over a tick, so that in a busy worker only `watch` reads them."""
-        self.digest = digest_of(()) if isinstance(options.store, KeepsCancellations) else None
-        """A hash of the copy; None if the store keeps no cancellations."""
+        self.digest = digest_of(())
+        """A hash of the copy."""
         self.first_heartbeat: asyncio.Event | None = None
         """Set after the first heartbeat was tried; None where there are none, as in tests."""
 
@@ -89,9 +88,7 @@ class Cancellations:
     async def _read(self) -> None:
         store = self._options.store
         started = time.monotonic()
-        if isinstance(store, KeepsCancellations) and (
-            self._running.are_recorded or await store.may_record_workers()
-        ):
+        if self._running.are_recorded or await store.may_record_workers():
             self._actors = await store.cancellations(self._options.name)
             self.digest = digest_of(self._actors)
         self._read_at = started
@@ -108,5 +105,5 @@ class Cancellations:
             await asyncio.sleep(running.tick if self._actors else aligned(running.tick))
 
     def apply(self, requests: Mapping[str, str]) -> None:
-        """Interrupt attempts for requests to this worker, if the store keeps no cancellations."""
+        """Interrupt attempts for requests to this worker."""
         self._stopper.cancel(requests)

@@ -20,14 +20,13 @@ from postroom.consumer.attempts.stopped_messages import StoppedMessages
 from postroom.consumer.failures import LeaseLostError, hide_if_sensitive, reason_of, warning
 from postroom.consumer.options import ConsumerOptions
 from postroom.consumer.result import Result
-from postroom.consumer.transactions.database import ConsumerDatabase, checks_of
+from postroom.consumer.transactions.database import ConsumerDatabase
 from postroom.consumer.transactions.executor import Transaction, statement_work
 from postroom.consumer.versions import VersionGapError, VersionTracker
 from postroom.errors import HandlerTimeout, NoTransaction, StoreUnavailable
 from postroom.events import Handling, RolledBack
 from postroom.inbox import SeenBefore
 from postroom.message import Message
-from postroom.store import driver_of
 from postroom.store.statement import Statement
 
 _CLEANUP_SECONDS = 2.0
@@ -148,7 +147,7 @@ class Deduplicator:
         handlers = self._options.handlers
         key = None if is_head else message.key
         if not is_head and message.id in self._dead.ids and handlers.uses_inbox(message):
-            await joined.require(driver_of(self._options.store))
+            await joined.require(self._options.store.name)
             guard = None  # its dead letter makes it a duplicate
         elif not handlers.skips_inbox or handlers.uses_inbox(message):
             guard = await self._insert_mark(joined, message.id, key)
@@ -166,7 +165,7 @@ class Deduplicator:
     ) -> CommitGuard | None:
         """Insert the inbox row; None if it exists, or if a stored message blocks the key."""
         store = self._options.store
-        await joined.require(driver_of(store))
+        await joined.require(store.name)
         build = partial(self._inbox._mark_statement, message_id)  # noqa: SLF001 - not for users
         insert = partial(mark_and_guard, joined, repeat_insert=build, store=store)
         return await self._database.fence.mark(joined, build(key), insert)
@@ -193,8 +192,8 @@ class Deduplicator:
     ) -> CommitGuard | None:
         """Guard a transaction without an inbox row; None if a stored message blocks the key."""
         store = self._options.store
-        await joined.require(driver_of(store))
-        unblocked = checks_of(store).unblocked(self._options.name, key)
+        await joined.require(store.name)
+        unblocked = store.unblocked(self._options.name, key)
         return await check_and_guard(joined, unblocked, store)
 
     def note_start(

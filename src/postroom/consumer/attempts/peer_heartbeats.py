@@ -5,12 +5,11 @@ import math
 import time
 from collections.abc import Sequence
 from contextlib import suppress
-from typing import cast
 
 from postroom.consumer.attempts.running import RunningAttempts
 from postroom.consumer.options import ConsumerOptions
 from postroom.errors import StoreError
-from postroom.store.workers import RecordsWorkers, Worker
+from postroom.store.workers import Worker
 
 
 class PeerHeartbeats:
@@ -18,7 +17,7 @@ class PeerHeartbeats:
 
     def __init__(self, options: ConsumerOptions, running: RunningAttempts) -> None:
         self._consumer = options.name
-        self._store = cast("RecordsWorkers", options.store)
+        self._store = options.store
         self._running = running
         self._workers: Sequence[Worker] = ()
         self._read_at = -math.inf

@@ -18,8 +18,8 @@ from postroom._internal.cache import BoundedCache
 from postroom.connections.commit_guard import ENDED_BY_HANDLER
 from postroom.consumer.options import ConsumerOptions
 from postroom.errors import StoreError
-from postroom.store import inbox_route
-from postroom.store.browsing import BLOCK, Browsable, Checksum
+from postroom.store import Store, inbox_route
+from postroom.store.browsing import BLOCK, Checksum
 
 _MAX_ROWS = 10_000
 """How many of the newest dead letters are looked at."""
@@ -36,9 +36,8 @@ class StoppedMessages:
     def __init__(self, options: ConsumerOptions, interval: float, *, stepping: bool) -> None:
         """`interval` is the shortest time between two reads, in seconds."""
         self._applies = options.mode == "direct"
-        store = options.store
-        is_read = self._applies and not stepping
-        self._store = store if is_read and isinstance(store, Browsable) else None
+        self._is_read = self._applies and not stepping
+        self._store = options.store
         self._route = inbox_route(options.name)
         self._interval = interval
         self.ids = BoundedCache[str, None]()
@@ -56,7 +55,7 @@ class StoppedMessages:
 
     async def refresh(self) -> None:
         """Read those of other processes, unless that was just done."""
-        if self._store is None or time.monotonic() < self._due_at:
+        if not self._is_read or time.monotonic() < self._due_at:
             return
         async with self._reading:
             started = time.monotonic()
@@ -72,7 +71,7 @@ class StoppedMessages:
             self._last_seconds = seconds
             self._due_at = time.monotonic() + max(self._interval, pause)
 
-    async def _read(self, store: Browsable) -> None:
+    async def _read(self, store: Store) -> None:
         checksums = await store.dead_checksums(times=False)
         changed = []
         rows = 0

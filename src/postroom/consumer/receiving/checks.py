@@ -19,7 +19,6 @@ from postroom.diagnostics import Problem
 from postroom.errors import BrokerUnavailable, SettingsError, StoreError, StoreUnavailable
 from postroom.message import Message, declared_types
 from postroom.route import Routes
-from postroom.store import Store
 
 _REBIND_SECONDS = 15.0
 
@@ -114,7 +113,7 @@ async def _forgotten_position(options: ConsumerOptions, broker: object) -> Probl
     store, driver = options.store, with_defaults(broker)
     if options.source.start != "latest":
         return None
-    if not (driver.forgets_positions and isinstance(store, Store)):
+    if not driver.forgets_positions:
         return None
     # The inbox first: a peer that starts meanwhile stores its position before any inbox row.
     try:

@@ -9,7 +9,6 @@ from postroom.broker import Gap
 from postroom.consumer.failures import warning
 from postroom.consumer.options import ConsumerOptions
 from postroom.errors import StoreError, StoreUnavailable
-from postroom.store import AuditWriter
 
 _REPAIR = (
     "deliver them again with `postroom reconcile --repair`, or have their producer resend them"
@@ -41,8 +40,6 @@ class GapRecorder:
     async def _write(self, gap: Gap) -> str | None:
         """Return why the gap cannot be stored."""
         options = self._options
-        if not isinstance(options.store, AuditWriter):
-            return "its store has no audit log"
         for failures in count(1):
             try:
                 await write_gap(options.store, RECORDED, gap, actor=options.name)

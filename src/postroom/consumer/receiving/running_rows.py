@@ -9,16 +9,15 @@ After a kill, the message runs again within about half a minute.
 import asyncio
 from contextlib import suppress
 from dataclasses import replace
-from typing import Any, cast
+from typing import Any
 
 from postroom.consumer.attempts.shared import SharedParts
 from postroom.errors import StoreError
 from postroom.message import State
-from postroom.store import Kept, Query, Store, inbox_route
-from postroom.store.optional import KeepsCancellations
+from postroom.store import Kept, Query, inbox_route
 from postroom.store.outcome import Dead, Retry, Settled
 from postroom.store.reserved_rows import RUNNING_IN
-from postroom.store.workers import INTERRUPTED, HandOver, RecordsWorkers
+from postroom.store.workers import INTERRUPTED, HandOver
 
 _RELEASE_TIMEOUT = 1.0
 
@@ -29,17 +28,12 @@ class RunningRows:
     def __init__(self, parts: SharedParts) -> None:
         self._parts = parts
         self._lease = parts.options.lease
-        self._store = cast("RecordsWorkers", parts.options.store)
-
-    @property
-    def _is_supported(self) -> bool:
-        """Another driver's `keep` would wait for the attempt's own transaction."""
-        return self._parts.running.are_recorded and isinstance(self._store, KeepsCancellations)
+        self._store = parts.options.store
 
     def waiting_for(self, task: asyncio.Task[Any], row: Kept) -> Kept:
-        """Return the row to store; it waits until `task` ends, if the store allows that."""
+        """Return the row to store; it waits until `task` ends, if the worker has heartbeats."""
         active, message_id = self._parts.active, row.message.id
-        if not self._is_supported or row.outcome is not None:
+        if not self._parts.running.are_recorded or row.outcome is not None:
             return row
         if message_id not in active.stored:
             active.start(self._extend_until_end(task, message_id))
@@ -67,9 +61,9 @@ class RunningRows:
                     await self.settle(message_id, INTERRUPTED)
 
     async def _find(self, message_id: str) -> HandOver | None:
-        if not self._is_supported:
+        if not self._parts.running.are_recorded:
             return None
         route = inbox_route(self._parts.options.name)
         query = Query(route=route, ids=[message_id], states=[State.WAITING])
-        entries = await cast("Store", self._store).find(query, limit=1)
+        entries = await self._store.find(query, limit=1)
         return HandOver(entries[0], self._parts.name) if entries else None

@@ -18,7 +18,6 @@ from postroom.consumer.receiving.ack import Acknowledger
 from postroom.consumer.receiving.held import HeldDeliveries, may_return
 from postroom.consumer.receiving.identity import delivery_count
 from postroom.consumer.receiving.ordering import KeyScheduler, slot_of
-from postroom.store import driver_of
 
 _GROWTH = 4
 _MAX_PREFETCH = 4096
@@ -87,7 +86,7 @@ class StallMonitor:
         for job in stalled - self._reported:
             self._report(job)
         has_running_handler = not all(job.postponed for job in stalled)
-        if has_running_handler and driver_of(self._options.store) == "sqlite":
+        if has_running_handler and self._options.store.name == "sqlite":
             return False  # the handler holds the only write lock
         if self._options.mode == "broker":
             await self._widen(waiting)

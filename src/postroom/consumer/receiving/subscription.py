@@ -30,7 +30,6 @@ from postroom.errors import (
     StoreError,
     StoreUnavailable,
 )
-from postroom.store import Store
 
 _BY_OPERATOR = "an operator paused the consumer"
 _Worker = KeyScheduler | StoreFirstWriter
@@ -109,8 +108,6 @@ class Subscription:
     async def _read_clock(self) -> str | None:
         """Read the store's clock, by which deliveries expire; return the reason for an outage."""
         store = self._options.store
-        if not isinstance(store, Store):
-            return None
         try:
             await self._clock.synchronize(store.now)
         except StoreError as error:

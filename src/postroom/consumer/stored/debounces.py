@@ -17,7 +17,7 @@ from postroom.consumer.result import AttemptOutcome, Result
 from postroom.consumer.stored.read_ahead import Row
 from postroom.errors import StoreError
 from postroom.message import Entry, State
-from postroom.store.debouncing import Debounces, QueuedRow
+from postroom.store.debouncing import QueuedRow
 
 _MAX_COVERED = 500
 """How many calls one run can stand for."""
@@ -32,8 +32,6 @@ class DebouncedCalls:
         self._attempts = parts.attempts
         self._running = parts.running
         self._skips = parts.skips
-        store = parts.options.store
-        self._store = store if isinstance(store, Debounces) else None
         self._covered = BoundedCache[tuple[int, str], str]()
         """By seq and id: the id of the call whose run has covered it. An evicted call runs."""
         self._failovers = 0
@@ -78,10 +76,10 @@ class DebouncedCalls:
     async def _queued_duplicates(self, entry: Entry) -> list[QueuedRow]:
         """Return the calls of its value, up to the next other message of its key."""
         name = debounce_name(entry.message.id, entry.message.headers)
-        if name is None or self._store is None:
+        if name is None:
             return []
         try:
-            rows = await self._store.queued_after(entry, limit=_MAX_COVERED)
+            rows = await self._options.store.queued_after(entry, limit=_MAX_COVERED)
         except StoreError:  # they run too; the attempt reports an outage
             return []
 

@@ -8,14 +8,13 @@ from postroom.consumer.stored.read_ahead import ReadAhead
 from postroom.desk.running_rows import DISCARD_NOTICED_WITHIN
 from postroom.errors import StoreError
 from postroom.store import Store
-from postroom.store.optional import KeepsCancellations
 
 
 class Discards:
     """For a consumer with `inbox=False`: one query covers all queued rows for a second."""
 
     def __init__(self, store: Store, ahead: ReadAhead) -> None:
-        self._store = store if isinstance(store, KeepsCancellations) else None
+        self._store = store
         self._ahead = ahead
         self._checked_at = -math.inf
         self._checking = asyncio.Lock()
@@ -23,7 +22,7 @@ class Discards:
     async def drop(self) -> bool:
         """Drop the keys with a deleted row; return True if their other rows must be read again."""
         async with self._checking:
-            if self._store is None or time.monotonic() - self._checked_at < DISCARD_NOTICED_WITHIN:
+            if time.monotonic() - self._checked_at < DISCARD_NOTICED_WITHIN:
                 return False
             self._checked_at = time.monotonic()
             ahead = self._ahead

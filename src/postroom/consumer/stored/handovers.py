@@ -30,11 +30,11 @@ from postroom.consumer.stored.read_ahead import ReadAhead, Row
 from postroom.errors import StoreError
 from postroom.message import Entry, State, is_sensitive
 from postroom.relay.leases import LaneLeases
-from postroom.store import Query, Store, inbox_route
+from postroom.store import Query, inbox_route
 from postroom.store.lane import Lane
 from postroom.store.outcome import Outcome, Retry, Settled
 from postroom.store.reserved_rows import AWAITS_KEY
-from postroom.store.workers import INTERRUPTED, HandOver, RecordsWorkers, running_in
+from postroom.store.workers import INTERRUPTED, HandOver, running_in
 
 _LOST = (
     "%s runs again, because %s was killed or lost during it; that counts no attempt, so if it "
@@ -51,7 +51,7 @@ class Handovers:
     def __init__(self, parts: SharedParts, leases: LaneLeases, ahead: ReadAhead) -> None:
         self._options = parts.options
         self._name = parts.name
-        self._store = cast("RecordsWorkers", parts.options.store)
+        self._store = parts.options.store
         self._running = parts.running
         self._fence = parts.database.fence
         self._has_row_locks = parts.database.locks.has_row_locks
@@ -144,7 +144,7 @@ class Handovers:
             return
         if self._seen_lanes.issuperset(lanes) and self.keys.isdisjoint(keys):
             return
-        store = cast("Store", self._store)
+        store = self._store
         route = inbox_route(self._options.name)
         owned = set(self._leases.lanes(route))  # before the query, which a later lane could miss
         due_before = await store.now() + 2 * self._options.lease

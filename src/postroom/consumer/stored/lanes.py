@@ -10,8 +10,7 @@ from postroom.consumer.options import ConsumerOptions
 from postroom.consumer.stored.read_ahead import Key, ReadAhead, Row
 from postroom.relay.leases import LaneLeases
 from postroom.store import inbox_route
-from postroom.store.lane import Lane
-from postroom.store.store_extensions import Load
+from postroom.store.lane import Lane, Load
 
 
 class OccupiedLanes:
@@ -33,7 +32,7 @@ class OccupiedLanes:
         lanes = self._leases.lanes(self._route)
         if not self._leases.surplus:
             return lanes
-        if self._leases.reported.get(self._route) == Load.STALLED:
+        if self._leases.reported_load is Load.STALLED:
             # Let only the waiting lanes move, and only while every slot is still stalled.
             if load is not Load.STALLED:
                 return lanes
@@ -42,13 +41,12 @@ class OccupiedLanes:
             return [lane for lane in lanes if lane in running]
         return self._without_surplus(lanes)
 
-    def retained(self, loads: Mapping[str, int]) -> Sequence[Lane]:
+    def retained(self, reachable: Mapping[str, bool], load: Load) -> Sequence[Lane]:
         """Return the lanes that stay during a backlog, so that busy lanes move too.
 
         The store gives away idle lanes first, which would leave a new peer without any work.
         """
-        load = loads.get(self._route)  # a bool if it is unreachable, or its store knows no loads
-        if not isinstance(load, Load) or load is Load.STALLED or not self._ahead.waiting_keys:
+        if not reachable.get(self._route) or load is Load.STALLED or not self._ahead.waiting_keys:
             return ()
         return self._without_surplus(self._leases.lanes(self._route))
 

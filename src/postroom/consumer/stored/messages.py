@@ -7,7 +7,6 @@ The rows are in the outbox table. They have lanes and leases like a relay's rows
 import asyncio
 from collections.abc import Coroutine, Mapping
 from dataclasses import replace
-from typing import cast
 
 from postroom import events
 from postroom._internal.tasks import task_group, wait_at_most
@@ -19,7 +18,6 @@ from postroom.consumer.stored.gaps import GapScheduler
 from postroom.consumer.stored.reidentification import Reidentification
 from postroom.consumer.stored.worker import InboxWorker
 from postroom.errors import (
-    SettingsError,
     StoreError,
     StoreUnavailable,
 )
@@ -27,8 +25,8 @@ from postroom.events import Event, Observer
 from postroom.message import State
 from postroom.relay import RelayOptions
 from postroom.relay.lane_owner import LaneOwner
-from postroom.store import Query, Store, driver_of, inbox_route
-from postroom.store.store_extensions import LOAD_AWARE_DRIVERS
+from postroom.store import Query, inbox_route
+from postroom.store.lane import Load
 
 _CANCEL_SECONDS = 0.1
 
@@ -40,11 +38,6 @@ class StoredMessages(LaneOwner):
         options = parts.options
         name = options.name
         store = options.store
-        if not isinstance(store, Store):
-            raise SettingsError(
-                f"consumer {name} cannot process its stored messages through a "
-                f"{type(store).__name__}; pass the store itself, or use mode='broker'"
-            )
         self._gaps = GapScheduler(parts, store, catch_up)
         listeners = [_event_translator(name, parts.observers), self._gaps.observe]
         super().__init__(store, _relay_options(options), listeners, options.clock, parts.name)
@@ -60,6 +53,7 @@ class StoredMessages(LaneOwner):
             observers=self._observers,
         )
         self._workers = [self._worker]
+        self._leases.load = self._load
         self._begin = options.begin
         self._stopper = parts.stopper
         parts.versions.wake = lambda: self.wake(due=True)
@@ -78,14 +72,14 @@ class StoredMessages(LaneOwner):
         return [*super()._background_loops(), self._worker.handovers.keep_alive()]
 
     def _reachable(self) -> Mapping[str, bool]:
-        """Also report the load, so that waiting lanes move to a process with a free slot."""
-        worker = self._worker
-        is_load_aware = driver_of(self._store) in LOAD_AWARE_DRIVERS
-        if worker.is_finishing and is_load_aware:
+        if self._worker.is_finishing:
             return {}  # gives up each idle lane, and does not look like an outage
-        if worker.reachable and is_load_aware:
-            return {worker.route.name: cast("bool", worker.load)}
         return super()._reachable()
+
+    def _load(self) -> Load:
+        """Report the load, so that waiting lanes move to a process with a free slot."""
+        worker = self._worker
+        return worker.load if worker.reachable and not worker.is_finishing else Load.AVAILABLE
 
     async def _leave(self, *, silently: bool) -> None:
         """Let the lease expire if a cancelled call continues, so that the process exits first."""
@@ -108,7 +102,7 @@ async def wait_for_stored_messages(options: ConsumerOptions, stop: asyncio.Event
     query = Query(route=inbox_route(options.name))
     if any(options.name in route.consumers for route in options.routes or ()):
         return True
-    while isinstance(store, Store) and not stop.is_set():
+    while not stop.is_set():
         interval = options.lease / 3
         try:
             if await store.find(query, limit=1):

@@ -23,7 +23,7 @@ from postroom.consumer.receiving.identity import UnidentifiedError
 from postroom.consumer.result import Unavailable
 from postroom.errors import CodecUnavailable, StoreError
 from postroom.message import Entry, Message, State
-from postroom.store import IDENTIFIED_AGAIN, Query, Reidentifies, Store, inbox_route
+from postroom.store import IDENTIFIED_AGAIN, Query, Store, inbox_route
 from postroom.store.outcome import Dead, Outcome, Sent
 from postroom.store.workers import running_in
 
@@ -34,7 +34,6 @@ _UNFINISHED = (State.READY, State.WAITING, State.HELD, State.DEAD)
 _DEAD_PAGES = 100
 """How far a starting consumer with rules looks for a dead letter that they identify."""
 _ID_CONFLICT = "`ids` gives it the id of a different message; correct the rule, or discard it"
-_OLD_DRIVER = "`type_from` gives it another type, which the store's driver cannot save; upgrade it"
 
 
 class Reidentification:
@@ -67,7 +66,7 @@ class Reidentification:
         store = self._options.store
         if self._options.mode != "broker" and self._identifier.is_active:
             with suppress(StoreError):  # each row is checked again when it is read
-                if isinstance(store, Store) and await self._has_outdated_rows(store):
+                if await self._has_outdated_rows(store):
                     await self._rewrite_page(store)
                     while self.is_scanning:
                         await self._rewrite_page(store)
@@ -129,10 +128,8 @@ class Reidentification:
                 self._unreported[entry.seq] = events.Duplicate(consumer=consumer, message=message)
             elif other is not None:
                 verdicts[entry.seq] = Dead(_ID_CONFLICT, blocks=failure_policy(self._options).park)
-            elif isinstance(store, Reidentifies):
+            else:
                 return None
-            elif message.type != entry.message.type:
-                verdicts[entry.seq] = Dead(_OLD_DRIVER, blocks=failure_policy(self._options).park)
         return verdicts
 
     def _outcome_of(self, entry: Entry, error: UnidentifiedError) -> Outcome | Unavailable:
@@ -158,8 +155,6 @@ class Reidentification:
             self._rewritten_to = 0
 
     async def _rewrite_page(self, store: Store) -> None:
-        if not isinstance(store, Reidentifies):
-            return
         async with self._lock:
             query = Query(route=self._route, states=_UNFINISHED, after_seq=self._rewritten_to)
             page = await store.find(query, limit=_PAGE)

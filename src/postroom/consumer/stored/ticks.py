@@ -12,7 +12,7 @@ from typing import cast
 from postroom.consumer.attempts.admission import Admission
 from postroom.consumer.attempts.shared import SharedParts
 from postroom.consumer.failures import reason_of, warning
-from postroom.consumer.scheduler import TaskStore, pause_of, skip_warning
+from postroom.consumer.scheduler import pause_of, skip_warning
 from postroom.consumer.stored.read_ahead import ReadAhead, Row
 from postroom.consumer.task_rules import TaskRules
 from postroom.consumer.transactions.executor import Transaction, Work
@@ -20,7 +20,6 @@ from postroom.errors import StoreError, StoreUnavailable
 from postroom.message import SENSITIVE
 from postroom.schedule import Missed, Schedule, is_skipped
 from postroom.store.lane import Lane, Pause
-from postroom.store.optional import Abilities
 from postroom.store.reserved_rows import lacks_handler
 from postroom.store.tasks import is_replayed, skip_detail, tick_time
 
@@ -62,7 +61,7 @@ class StaleTicks:
     def __init__(self, parts: SharedParts, ahead: ReadAhead) -> None:
         self._consumer = parts.options.name
         self._handlers = parts.options.handlers
-        self._store = cast("TaskStore", parts.options.store)
+        self._store = parts.options.store
         self._database = parts.database
         self._stats = parts.running.stats
         self._skips = parts.skips
@@ -113,7 +112,7 @@ class StaleTicks:
             stale = _stale_run([row, *self._ahead.queued_behind(row)], policy)
             times = sorted(stale.values())
             detail = skip_detail(rules.name, times)
-            audit = Abilities(self._store).require_audit_writer()
+            audit = self._store
             await audit.record("skip", actor=self._consumer, detail=detail, count=len(times))
         except StoreError as error:
             self._warn(error)

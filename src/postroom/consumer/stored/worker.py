@@ -53,12 +53,11 @@ from postroom.relay.plan import EXPIRED, plan
 from postroom.relay.route_worker import RouteWorker, may_settle_again
 from postroom.relay.unread_lanes import UnreadLanes
 from postroom.route import Route
-from postroom.store import Store, TokenBuckets, driver_of, inbox_route
+from postroom.store import Store, inbox_route
 from postroom.store.failover import CommitsLostError, OtherServerError
-from postroom.store.lane import Lane
+from postroom.store.lane import Lane, Load
 from postroom.store.outcome import Dead, Outcome, Retry, Settled
 from postroom.store.reserved_rows import LEASE_LOST, met_other_attempt
-from postroom.store.store_extensions import LOAD_AWARE_DRIVERS, Load
 from postroom.store.workers import INTERRUPTED, running_in
 
 _EXPIRY_GRACE = timedelta(seconds=1)
@@ -93,7 +92,6 @@ class InboxWorker(RouteWorker):
         super().__init__(
             route, store, leases, options=options, clock=consumer.clock, observers=observers
         )
-        leases.continuous = not consumer.handlers.has_calls  # no lane may move during a call
         self._longest_probe_delay = options.renewal
         self._consumer = consumer
         self._database = parts.database
@@ -103,7 +101,7 @@ class InboxWorker(RouteWorker):
         self._active = parts.active
         self._slots = parts.slots
         self._limiter: RateLimiter | None = None
-        if isinstance(consumer.rate_limit, RateLimit) and isinstance(store, TokenBuckets):
+        if isinstance(consumer.rate_limit, RateLimit):
             self._limiter = RateLimiter(store, consumer.name, consumer.rate_limit)
 
         self._slot_count = slot_count(consumer)
@@ -264,8 +262,9 @@ class InboxWorker(RouteWorker):
 
     async def _report_load(self) -> None:
         await self._peers.refresh()
-        had_room = self.leases.reported.get(self.route.name) in (Load.AVAILABLE, Load.BUSY)
-        if had_room and self.load is Load.STALLED and driver_of(self.store) in LOAD_AWARE_DRIVERS:
+        is_reported = self.leases.reported.get(self.route.name)
+        had_room = is_reported and self.leases.reported_load is not Load.STALLED
+        if had_room and self.load is Load.STALLED:
             self.leases.hurry()
 
     def _forget_rows(self) -> None:

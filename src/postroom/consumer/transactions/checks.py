@@ -21,10 +21,9 @@ from postroom.consumer.transactions.executor import (
 )
 from postroom.diagnostics import Problem
 from postroom.errors import StoreError, StoreUnavailable
-from postroom.store import Local, Located, SnapshotCheck, Store, driver_of
+from postroom.store import Store
 from postroom.store.reserved_rows import probe_id
 from postroom.store.statement import Statement
-from postroom.store.store_extensions import CallGroups
 
 _IS_READ_COMMITTED = Statement(
     "select 1 where current_setting('transaction_isolation') = 'read committed'", [{}]
@@ -64,7 +63,7 @@ async def counts_on_primary(
 
 async def _write_and_undo(options: ConsumerOptions, joined: JoinedTransaction) -> None:
     # The rollback leaves no row, and on MySQL no snapshot.
-    await joined.require(driver_of(options.store))
+    await joined.require(options.store.name)
     with suppress(RollBack):
         async with joined.savepoint():
             await joined.run(options.store.mark(options.name, probe_id()))
@@ -73,11 +72,11 @@ async def _write_and_undo(options: ConsumerOptions, joined: JoinedTransaction) -
 
 async def stale_reads(options: ConsumerOptions, executor: Executor) -> Problem | None:
     """Return a problem if a handler may read older data than its code expects."""
-    if not isinstance(options.store, SnapshotCheck):
-        return None
     batched = options.batch > 1
     # As in a batch, what would be several transactions shares one snapshot.
     check = options.store.early_snapshot(batched=batched or options.savepoint_commits)
+    if check is None:
+        return None
     try:
         if not await executor.dry_run(lambda tx: tx.joined.run(check)):
             return None
@@ -108,7 +107,7 @@ async def may_begin_during_commit(options: ConsumerOptions, executor: Executor) 
     threads would lose the gain in waking each other.
     """
     is_sequential = options.concurrency is None and not options.handlers.has_calls
-    is_suitable = driver_of(options.store) == "postgresql" and not executor.must_confirm
+    is_suitable = options.store.name == "postgresql" and not executor.must_confirm
     if not (is_sequential and is_suitable and all(map(is_async, options.handlers))):
         return False
     return bool(await executor.dry_run(statement_work(_IS_READ_COMMITTED)))
@@ -132,8 +131,6 @@ async def has_recent_activity(store: Store, consumer: str, *, within: timedelta)
 
 async def can_read_inbox(options: ConsumerOptions) -> bool:
     """Return whether the store can count inbox rows; raises StoreUnavailable during an outage."""
-    if not isinstance(options.store, CallGroups):
-        return False
     try:
         await options.store.count_marked(options.name, [probe_id()])
     except StoreUnavailable:
@@ -141,13 +138,6 @@ async def can_read_inbox(options: ConsumerOptions) -> bool:
     except StoreError:
         return False  # the grant is optional for the store's role
     return True
-
-
-async def location_query(store: object) -> Statement | None:
-    """Return a statement that affects a row only in the store's database, if it has one."""
-    if isinstance(store, Local):
-        return store.here()
-    return await store.located() if isinstance(store, Located) else None
 
 
 async def is_in_database(
@@ -164,13 +154,13 @@ async def uses_other_database(options: ConsumerOptions) -> bool:
     and otherwise SettingsError or SchemaMismatch.
     """
     store = options.store
-    here = await location_query(store)
+    here = await store.located()
     if here is None:
         return False
     executor = Executor(options)
 
     async def work(transaction: Transaction) -> bool:
-        await transaction.joined.require(driver_of(store))
+        await transaction.joined.require(store.name)
         return await is_in_database(options, transaction.joined, here)
 
     try:

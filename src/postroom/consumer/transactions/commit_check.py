@@ -12,7 +12,7 @@ from collections.abc import Callable, Sequence
 from contextlib import suppress
 from functools import partial
 from itertools import count
-from typing import NamedTuple, cast
+from typing import NamedTuple
 
 from postroom.connections.asyncpg import checked_commit
 from postroom.connections.detect import SUPPRESSED
@@ -24,7 +24,6 @@ from postroom.consumer.transactions.checks import (
     MISMATCH_FIX,
     can_read_inbox,
     is_in_database,
-    location_query,
 )
 from postroom.consumer.transactions.executor import (
     Executor,
@@ -36,10 +35,8 @@ from postroom.consumer.transactions.shared_steps import SharedStep
 from postroom.diagnostics import Problem
 from postroom.errors import StoreError, StoreUnavailable
 from postroom.message import Message
-from postroom.store import StartLookup
 from postroom.store.reserved_rows import probe_id
 from postroom.store.statement import Statement
-from postroom.store.store_extensions import CallGroups
 from postroom.tracing import ProcessSpan
 
 HandledMessages = Callable[[], Sequence[Message]]
@@ -173,7 +170,7 @@ class CommitCheck:
 
     async def _are_marked(self, ids_by_transaction: Sequence[list[str]]) -> bool:
         ids = list({message_id for ids in ids_by_transaction for message_id in ids})
-        return await cast("CallGroups", self._store).count_marked(self._consumer, ids) == len(ids)
+        return await self._store.count_marked(self._consumer, ids) == len(ids)
 
     async def _check_through_begin(
         self, committed: str, undone: str, *, in_store: bool
@@ -187,7 +184,7 @@ class CommitCheck:
         if await self._dry_run(self._start(committed)):
             return NO_COMMIT
         with suppress(Exception):  # the store may be closed, or a role may lack the grant
-            here = await location_query(self._store)
+            here = await self._store.located()
             if here is not None and not await self._executor.dry_run(
                 lambda tx: is_in_database(self._options, tx.joined, here)
             ):
@@ -196,8 +193,6 @@ class CommitCheck:
 
     async def _in_store(self, row_id: str, wait_for_store: bool) -> bool | None:
         """Return whether the store sees the row; None if it is closed or may not look."""
-        if not isinstance(self._store, StartLookup):
-            return None
         try:
             return await self._store.started(self._consumer, row_id)
         except StoreError as error:

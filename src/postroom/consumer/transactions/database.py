@@ -9,10 +9,8 @@ from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 from contextlib import AbstractAsyncContextManager, nullcontext, suppress
 from dataclasses import replace
 from datetime import UTC, datetime, timedelta
-from typing import cast
 
 from postroom import events
-from postroom._derived_ids import RowCheck
 from postroom._observers import Observers
 from postroom._printable import printable
 from postroom.connections import persistently_async
@@ -60,15 +58,7 @@ from postroom.consumer.transactions.server_fence import ServerFence
 from postroom.errors import SettingsError, StoreError, StoreUnavailable
 from postroom.inbox import Inbox
 from postroom.message import Message
-from postroom.store import (
-    Addressed,
-    HandlerChecks,
-    Kept,
-    Retaining,
-    UniqueClaims,
-    Writer,
-    inbox_route,
-)
+from postroom.store import Addressed, Kept, Store, inbox_route
 from postroom.store.failover import OtherServerError
 from postroom.store.lane import Lane
 from postroom.store.reserved_rows import probe_id
@@ -87,38 +77,29 @@ _TIMED_OUT = (
 )
 
 
-def checks_of(store: Writer) -> HandlerChecks:
-    """Return the store of a consumer that has passed `ConsumerOptions.check`."""
-    return cast("HandlerChecks", store)
-
-
 def _probe_message() -> Message:
     return Message(type="postroom.probe", payload=b"{}")
 
 
-_PROBES: Mapping[str, Callable[[Writer, str], Statement]] = {
+_PROBES: Mapping[str, Callable[[Store, str], Statement]] = {
     "mark": lambda store, name: store.mark(name, probe_id()),
     "mark-behind": lambda store, name: store.mark(name, probe_id(), key=probe_id()),
     "keep": lambda store, name: store.keep([Kept(name, _probe_message())]),
     "insert": lambda store, name: store.insert([Addressed(inbox_route(name), _probe_message())]),
     "cancel": lambda store, _: store.cancel([_probe_message().id]),
     "move": lambda store, _: store.move([_probe_message().id], datetime.now(UTC)),
-    # Not every store has `overdue`; `move` needs the same grants.
+    # `move` needs the same grants.
     "overdue": lambda store, _: store.move([_probe_message().id], datetime.now(UTC)),
     "start": lambda store, name: store.start(name, probe_id(), 0, most=1),
     "advance": lambda store, name: store.advance(name, probe_id(), 1),
     "advance-by-one": lambda store, name: store.advance(name, probe_id(), 1, gapless_from=1),
     "passed": lambda store, name: store.passed(name, probe_id(), 1),
-    "has-epoch": lambda store, name: checks_of(store).owned(Lane(inbox_route(name), 0, 0)),
-    "still-handed-over": lambda store, name: cast("RowCheck", store).has_row(
-        inbox_route(name), probe_id()
-    ),
-    "unblocked": lambda store, name: checks_of(store).unblocked(name, probe_id()),
+    "has-epoch": lambda store, name: store.owned(Lane(inbox_route(name), 0, 0)),
+    "still-handed-over": lambda store, name: store.has_row(inbox_route(name), probe_id()),
+    "unblocked": lambda store, name: store.unblocked(name, probe_id()),
     "hurry": lambda store, name: store.hurry(name, probe_id(), up_to=1),
-    "has-row": lambda store, name: cast("RowCheck", store).has_row(inbox_route(name), probe_id()),
-    "claim": lambda store, _: cast("UniqueClaims", store).claim(
-        os.urandom(32), timedelta(seconds=1)
-    ),
+    "has-row": lambda store, name: store.has_row(inbox_route(name), probe_id()),
+    "claim": lambda store, _: store.claim(os.urandom(32), timedelta(seconds=1)),
 }
 """By name: each statement with values that belong to no message."""
 CLAIM_STATEMENTS = frozenset({"claim", "join-call", "lock-debounce", "assign-call"})
@@ -385,7 +366,7 @@ class ConsumerDatabase:
     async def _record_retention(self) -> None:
         """Record it where every prune finds it; raise on an outage, and warn about other errors."""
         options = self._options
-        if options.retention is None or not isinstance(options.store, Retaining):
+        if options.retention is None:
             return
         statement = options.store.retain(options.name, options.retention)
         try:

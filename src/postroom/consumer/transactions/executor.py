@@ -70,7 +70,6 @@ from postroom.errors import HandlerTimeout, SettingsError
 from postroom.message import Message
 from postroom.outbox import Outbox, PreparedPut, SyncOutbox
 from postroom.process.handler_work import WorkingThread, work_of
-from postroom.store import driver_of
 from postroom.store.statement import Statement
 from postroom.tracing import NO_SPAN, ProcessSpan
 
@@ -97,7 +96,7 @@ class Executor:
         self.options = options
         self.must_confirm = options.confirm_commits is True
         """Whether `begin` may hide a failed commit; known after the first transaction."""
-        self.store_driver = driver_of(options.store)
+        self.store_driver = options.store.name
         self.committing_handlers: set[str] = set()
         """The names of the handlers that have committed or rolled back; they get a savepoint."""
         self.outbox = Outbox(options.store, routes=options.routes, limits=options.limits)

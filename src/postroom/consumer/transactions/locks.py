@@ -18,7 +18,6 @@ from postroom.consumer.options import ConsumerOptions
 from postroom.consumer.transactions.executor import Interruptible, Transaction
 from postroom.errors import HandlerTimeout
 from postroom.message import Message
-from postroom.store import driver_of
 from postroom.store.reserved_rows import LOCK_ADVICE, LOCKED
 
 _LOCK_TIMEOUT = 2.0
@@ -58,7 +57,7 @@ class LockWaits:
         self._consumer = options.name
         self._observers = observers
         # With a single write lock, a wait for a slow handler is normal, and no key can go on.
-        self.has_row_locks = driver_of(options.store) not in ("sqlite", "memory")
+        self.has_row_locks = options.store.name not in ("sqlite", "memory")
         self._since = BoundedCache[str, float]()
         """By message id: when its row was first found locked; an eviction resets its backoff."""
         self._contested = BoundedCache[str, None]()

@@ -31,9 +31,8 @@ from postroom.store.failover import (
     HandledOn,
     OtherServerError,
 )
-from postroom.store.outcome import Settled, sent
+from postroom.store.outcome import Settled
 from postroom.store.statement import Statement
-from postroom.store.store_extensions import MarksOnServer
 
 _TRUST_SECONDS = 0.1
 """How long a check of a connection is valid; no failover behind a proxy is that fast."""
@@ -66,13 +65,12 @@ class ServerFence(ServerWatch):
         self._checking = asyncio.Lock()
         self._has_started = False
         self._can_read_inbox = False
-        self._marking_store = self._store if isinstance(self._store, MarksOnServer) else None
         self._checked_at = BoundedCache[object, float]()
         """By server and connection; an evicted one is checked again."""
 
     async def start(self) -> None:
         """Learn the server before the first read of stored messages; later calls do nothing."""
-        if self._has_started or self._store is None:
+        if self._has_started:
             return
         await self.check()
         self._can_read_inbox = await can_read_inbox(self._options)
@@ -85,8 +83,6 @@ class ServerFence(ServerWatch):
 
     async def store_server(self, *, max_age: float) -> str | None:
         """Return the store's server without accepting it; None if the store is not usable."""
-        if self._store is None:
-            return None
         try:
             return await self._store.server(max_age=max_age)
         except StoreUnavailable:
@@ -122,13 +118,13 @@ class ServerFence(ServerWatch):
     ) -> CommitGuard | None:
         """Insert an inbox row, in a form that saves `require` its statement if a check is due."""
         server = self.server
-        if not self.is_enforced or server is None or self._marking_store is None:
+        if not self.is_enforced or server is None:
             return await insert(mark)
         connection = server, connection_ids(joined)
         # Early, so that the trust does not end while the statement runs.
         if self._was_checked(connection, within=_TRUST_SECONDS / 2):
             return await insert(mark)
-        checked = self._marking_store.mark_on_server(mark, server)
+        checked = self._store.mark_on_server(mark, server)
         guard = None if checked is None else await insert(checked)
         if guard is None:
             # Only the plain form tells a duplicate from another server, which `require` refuses.
@@ -157,7 +153,7 @@ class ServerFence(ServerWatch):
 
         Raises ReadFromReplicaError if only the reads before a first write go to another server.
         """
-        if self._store is None or self.server is None:
+        if self.server is None:
             return
         on_server = self._store.on_server(self.server)
         if await joined.run(on_server):
@@ -171,7 +167,5 @@ class ServerFence(ServerWatch):
 
     def handled(self, entry: Entry) -> Settled:
         """Return the outcome of a stored message whose transaction has committed."""
-        if self._store is None:
-            return sent(entry)
         has_inbox_row = self._can_read_inbox and self._options.handlers.uses_inbox(entry.message)
         return Settled(entry, HandledOn(self.server, has_inbox_row))

@@ -2,7 +2,7 @@
 
 import struct
 from datetime import UTC, datetime, timedelta
-from typing import Any, Unpack, cast
+from typing import Any, Unpack
 
 from amqp.exceptions import AMQPError
 from celery import Celery
@@ -193,7 +193,7 @@ class CeleryOutbox:
             await context.put(task)
 
     def _store(self) -> Store:
-        return cast("Store", bound_consumer(self._app, self.consumer).store)
+        return bound_consumer(self._app, self.consumer).store
 
     def _publish(self, stored: dict[str, Any], headers: dict[str, str]) -> None:
         if "eager" in stored:

@@ -30,7 +30,6 @@ from postroom.errors import StoreError, StoreUnavailable, Undecodable
 from postroom.integrations.celery.recording import Publication, record
 from postroom.message import Message, made_at
 from postroom.store import Query, Store
-from postroom.store.optional import Abilities
 
 _COMMIT_SECONDS = 2.0
 """How long after its call the holder's transaction is assumed to be open."""
@@ -127,7 +126,7 @@ async def _exists(store: Store, message_id: str) -> bool:
         # In this order, because the inbox row is written before the message's row is deleted.
         if await store.find(Query(ids=[message_id]), limit=1):
             return True
-        return bool(await Abilities(store).handled(message_id))
+        return bool(await store.handled(message_id))
     except StoreUnavailable:
         raise
     except StoreError:

@@ -13,7 +13,7 @@ from postroom.consumer.options import Begin, ConsumerOptions
 from postroom.errors import SettingsError
 from postroom.integrations.django.outbox import get_postroom, project_middleware
 from postroom.integrations.django.task_modules import is_consumer_in_task_module
-from postroom.store import Writer
+from postroom.store import Store
 from postroom.tasks import DEFAULT_CONSUMER
 
 _begin_of = cache(django_transactions)
@@ -25,7 +25,7 @@ class _DjangoOptions(ConsumerOptions):
     using: str = DEFAULT_DB_ALIAS
     """The database that holds the inbox, and whose writes commit together with the inbox row."""
     begin: Begin = field(init=False)
-    store: Writer = field(init=False)
+    store: Store = field(init=False)
 
     def __post_init__(self) -> None:
         object.__setattr__(self, "begin", _begin_of(self.using))
@@ -87,7 +87,7 @@ def _configure_tasks(consumer: DjangoConsumer) -> None:
     _DefaultConsumer.current, _DefaultConsumer.is_configured = consumer, True
 
 
-def _current_store(consumer: DjangoConsumer) -> Writer:
+def _current_store(consumer: DjangoConsumer) -> Store:
     return get_postroom(consumer.using).store
 
 

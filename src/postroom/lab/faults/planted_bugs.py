@@ -19,7 +19,7 @@ from postroom.message import Entry, Message
 from postroom.outbox import SyncOutbox
 from postroom.relay import RelayBroker
 from postroom.store import Store
-from postroom.store.lane import Lane
+from postroom.store.lane import Lane, Lease, Load
 from postroom.store.outcome import Dead, Retry, Sent, Settled
 from postroom.store.statement import Statement
 from postroom.stores.sqlite import SqliteStore
@@ -149,13 +149,14 @@ class _NoFence(_Planted):
         lease: timedelta,
         renewal: timedelta,
         busy: Collection[Lane] = (),
-    ) -> Sequence[Lane]:
+        load: Load = Load.AVAILABLE,
+    ) -> Lease:
         del lease
-        lanes = await self._store.lease(
-            relay, routes=routes, lease=self._real_lease, renewal=renewal, busy=busy
+        granted = await self._store.lease(
+            relay, routes=routes, lease=self._real_lease, renewal=renewal, busy=busy, load=load
         )
-        self._all_lanes.update({(lane.route, lane.number): lane for lane in lanes})
-        return list(self._all_lanes.values())
+        self._all_lanes.update({(lane.route, lane.number): lane for lane in granted.lanes})
+        return replace(granted, lanes=list(self._all_lanes.values()))
 
     async def settle(
         self, lanes: Sequence[Lane], settled: Sequence[Settled], *, keep: bool

@@ -25,7 +25,7 @@ async def archive_sent(
     sources: Sources, database: Database, archive: Path, *, before: datetime, actor: str
 ) -> int:
     """Return the number of deleted rows. After a crash, some are in two files."""
-    store = database.abilities.require_archivable()
+    store = database.store
     folder = folder_of(archive, sources.postroom.name, database.owner)
     lines: dict[int, bytes] = {}
     sensitive: list[int] = []  # such sent rows are deleted without a line
@@ -53,14 +53,13 @@ async def archive_sent(
 async def _old_rows(store: Store, before: datetime) -> AsyncIterator[tuple[Entry, int]]:
     """Yield each row with its original position, or 0 if that is unknown."""
     history = AuditHistory(store)
-    outbox = history.abilities.require_archivable()
     await history.update()
-    seqs, cutoff = await outbox.sent_seqs(None), to_micros(before)
+    seqs, cutoff = await store.sent_seqs(None), to_micros(before)
     next_seq = seqs.start
-    while next_seq < seqs.stop and (page := await outbox.sent_rows(next_seq, limit=_SCAN)):
+    while next_seq < seqs.stop and (page := await store.sent_rows(next_seq, limit=_SCAN)):
         next_seq = page[-1].seq + 1
         old = [row for row in page if row.sent_at < cutoff]
         positions = await known_positions(history, old)
         for start in range(0, len(old), _READ):
-            for entry in await outbox.entries_at([row.seq for row in old[start : start + _READ]]):
+            for entry in await store.entries_at([row.seq for row in old[start : start + _READ]]):
                 yield entry, positions.get(entry.seq, 0)

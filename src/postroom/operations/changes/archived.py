@@ -57,7 +57,7 @@ class ArchivePlan(Plan):
 
     async def run(self, actor: str) -> int:
         """Add the messages to the outbox, from where a relay publishes them."""
-        store, done = self.sources.main.abilities.require_archivable(), 0
+        store, done = self.sources.main.store, 0
         async for rows in self.batches():
             done += await store.restore(rows, actor=actor)
         announce(self.sources, "replay", done)
@@ -162,7 +162,6 @@ async def plan_archived(
     if selection.consumer is not None:
         raise InvalidOperation("an archived message goes to all its consumers: name none of them")
     require_bounds(selection)
-    sources.main.abilities.require_archivable()
     files, warnings = await asyncio.to_thread(
         _find_files, archive, postroom.name, by_id=bool(selection.ids)
     )

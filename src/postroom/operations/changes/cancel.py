@@ -12,7 +12,7 @@ import time
 from collections.abc import Sequence
 from dataclasses import dataclass, field
 from datetime import timedelta
-from typing import Literal, cast
+from typing import Literal
 
 from postroom import ids
 from postroom._internal.arguments import check_arguments
@@ -22,7 +22,6 @@ from postroom.desk.running_rows import is_handed_over
 from postroom.errors import (
     InvalidOperation,
     MessageNotFound,
-    SchemaMismatch,
     StoreError,
     StoreUnavailable,
 )
@@ -36,8 +35,9 @@ from postroom.operations.timeline.build import Timeline, build_timeline
 from postroom.operations.timeline.outcomes import ConsumerOutcome
 from postroom.route import task_name
 from postroom.store import Query, consumer_of, inbox_route
+from postroom.store.cancellations import read_cancellations
 from postroom.store.reserved_rows import CANCELLED_BY, all_workers, digest_of
-from postroom.store.workers import RecordsWorkers, Worker, fingerprint
+from postroom.store.workers import Worker, fingerprint
 
 CancelOutcome = Literal[
     "cancelled",
@@ -142,23 +142,22 @@ class _Request:
     """The values of `Worker.cancellations` that include this one."""
 
     async def send(self, actor: str) -> None:
-        store = cast("RecordsWorkers", self.database.store)
-        if (cancellations := self.database.abilities.cancellations) is not None:
-            # First, or a put could still join the call until a worker makes it a dead letter.
-            if self.row is not None and _is_delayed_call(self.row):
-                await cancellations.unschedule(self.row.seq)
-            await store.request_cancel(all_workers(self.consumer), self.message_id, actor=actor)
+        store = self.database.store
+        # First, or a put could still join the call until a worker makes it a dead letter.
+        if self.row is not None and _is_delayed_call(self.row):
+            await store.unschedule(self.row.seq)
+        await store.request_cancel(all_workers(self.consumer), self.message_id, actor=actor)
         if self.worker is not None and self.worker.cancellations is None:
             await store.request_cancel(self.worker.name, self.message_id, actor=actor)
 
     async def outcome(self) -> CancelOutcome:
         """Read how far the cancellation has come."""
-        abilities = self.database.abilities
+        store = self.database.store
         name = fingerprint(self.message_id)
-        if name in (cancelled := await abilities.cancelled(self.consumer)):
+        if name in (cancelled := await read_cancellations(store, self.consumer)):
             self._digests.add(digest_of(cancelled))
         # Before the row and the inbox: an attempt that a heartbeat no longer names has ended.
-        workers = [each for each in await abilities.workers() if each.consumer == self.consumer]
+        workers = [each for each in await store.workers() if each.consumer == self.consumer]
         # It may still run as a duplicate, or in a hook after its commit.
         is_running = any(each.message_id == self.message_id for each in running_messages(workers))
         if (recorded := await self._recorded_outcome()) is not None and not is_running:
@@ -176,7 +175,7 @@ class _Request:
         query = Query(ids=[self.message_id], route=inbox_route(self.consumer))
         rows = await self.database.store.find(query, limit=1)
         is_done = rows[0].state is State.SENT if rows else self.row is not None
-        if is_done or self.consumer in await self.database.abilities.handled(self.message_id):
+        if is_done or self.consumer in await self.database.store.handled(self.message_id):
             return "succeeded"
         row = self.row = rows[0] if rows else None
         if row is None or row.state is not State.DEAD:
@@ -217,10 +216,8 @@ class _Request:
 
     async def conclude(self, outcome: CancelOutcome) -> None:
         """Delete a cancellation that is no longer needed, or end the delay of its row."""
-        store = self.database.abilities.cancellations
+        store = self.database.store
         row = self.row
-        if store is None:
-            return
         # No broker can deliver a call again, so its dead row is enough.
         is_dead_call = row and self.is_dead and task_name(row.message.type)
         if outcome == "succeeded" or (outcome == "cancelled" and is_dead_call):
@@ -237,7 +234,7 @@ class _Request:
         """Add an audit record; return why that failed."""
         detail = {"consumer": self.consumer, "ids": [self.message_id], **details}
         try:
-            await self.database.abilities.require_audit_writer().record(
+            await self.database.store.record(
                 action, actor=actor, detail=json.dumps(detail, ensure_ascii=False), count=1
             )
         except StoreError as error:
@@ -284,10 +281,9 @@ async def _find_unlisted(sources: Sources, message_id: str, consumer: str | None
     for outcome in unfinished:
         name = outcome.consumer
         database = sources.inbox(name)
-        await _require_records(database)
         # Only its definition tells whether a consumer records the message, and by which id.
         is_certain = outcome.state == "waiting" or (outcome.state != "unknown" and name in loaded)
-        if is_certain and database.abilities.cancellations is not None:
+        if is_certain:
             waiting.append(_Request(database, name, timeline.id, row=rows.get(name)))
     if not unfinished or (waiting and (consumer or len(timeline.consumers) == 1)):
         return waiting
@@ -347,16 +343,6 @@ async def _wait(sources: Sources, request: _Request, deadline: float) -> CancelO
         ):
             return outcome
         await asyncio.sleep(_POLL)
-
-
-async def _require_records(database: Database) -> None:
-    if (store := database.abilities.worker_records) is None:
-        driver = database.store.name
-        raise InvalidOperation(f"the {driver} store driver cannot cancel running attempts")
-    try:
-        await store.workers()
-    except SchemaMismatch as error:
-        raise InvalidOperation(f"running attempts cannot be cancelled: {error.reason}") from error
 
 
 async def _why_not_running(sources: Sources, message_id: str, consumer: str | None) -> str:

@@ -81,9 +81,9 @@ async def require_stopped(
     database: Database, consumer: str, queues: Iterable[QueueStatus] = ()
 ) -> None:
     """Raise InvalidOperation if the consumer has a heartbeat, or one of its queues a subscriber."""
-    relays = live_relays((await database.abilities.quick_stats()).relays, inbox_route(consumer))
+    relays = live_relays((await database.store.quick_stats()).relays, inbox_route(consumer))
     names = {relay.name for relay in relays}
-    for worker in await database.abilities.workers():
+    for worker in await database.store.workers():
         if worker.consumer == consumer and worker.is_alive:
             names = names - {worker.name} | {f"process {worker.pid} on {worker.host}"}
     if names:

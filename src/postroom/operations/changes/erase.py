@@ -23,7 +23,7 @@ from collections.abc import Awaitable, Callable, Mapping, Sequence
 from dataclasses import dataclass, replace
 from functools import partial
 from pathlib import Path
-from typing import Literal, cast
+from typing import Literal
 
 from postroom._internal.arguments import check_arguments
 from postroom.app import Postroom
@@ -39,9 +39,9 @@ from postroom.operations.notices import Notice, broker_title, counted
 from postroom.operations.running import read_workers
 from postroom.operations.selection import UNSTORABLE
 from postroom.operations.sources import Database, Sources
-from postroom.store import Query, Store, driver_of
-from postroom.store.erasing import ERASED, BrokerCopy, Erasable, KeyRow, Subject
-from postroom.store.external import VERIFIED_ONLY, Replicating
+from postroom.store import Query, Store, pauses_by_route
+from postroom.store.erasing import ERASED, BrokerCopy, KeyRow, Subject
+from postroom.store.external import VERIFIED_ONLY
 from postroom.store.reserved_rows import PruneRecord, notes_id
 
 Unsent = Literal["discard", "keep"]
@@ -299,14 +299,14 @@ class _ErasureSteps:
         await self._each_broker(self._erase_mentions)
         await self.each(self.erase_traces)
 
-    async def each(self, step: Callable[[Database, Erasable], Awaitable[None]]) -> None:
+    async def each(self, step: Callable[[Database, Store], Awaitable[None]]) -> None:
         for database in self.sources.databases:
-            if (store := database.abilities.erasable) is not None and not self.sources.incomplete:
+            if not self.sources.incomplete:
                 with self.sources.tolerating(database):
-                    await step(database, store)
+                    await step(database, database.store)
 
-    async def read_rows(self, database: Database, store: Erasable) -> None:
-        if self.dry_run or not isinstance(store, Replicating):
+    async def read_rows(self, database: Database, store: Store) -> None:
+        if self.dry_run:
             rows = await self._key_rows(database.store)
         else:
             # Kafka is read only for a key that has unverified rows.
@@ -315,7 +315,7 @@ class _ErasureSteps:
                 rows = await self._key_rows(await self.sources.verified(database, self._actor))
         self._hook_ids |= await queued_hook_ids(database.store, rows)
         call_ids = self.subject.ids.union(row.id for row in rows)
-        hooks = await hooks_of_key(database.abilities, self.subject.key, call_ids)
+        hooks = await hooks_of_key(database.store, self.subject.key, call_ids)
         self._hook_ids.update(hook.id for hook in hooks)
         self.rows[database] = [*hooks, *rows]
         if any(row.unconfirmed for row in rows):
@@ -326,10 +326,9 @@ class _ErasureSteps:
             self.sources.warn("not_confirmed", text)
 
     async def _key_rows(self, store: Store) -> Sequence[KeyRow]:
-        erasable = cast("Erasable", store)
-        return await erasable.key_rows(self.subject.key, actor=self._actor, dry_run=self.dry_run)
+        return await store.key_rows(self.subject.key, actor=self._actor, dry_run=self.dry_run)
 
-    async def read_ids(self, _database: Database, store: Erasable) -> None:
+    async def read_ids(self, _database: Database, store: Store) -> None:
         ids = {*self.subject.ids, *self.message_ids, *self._hook_ids}
         ids.update(*(self.archived or {}).values())
         number = 0
@@ -345,7 +344,7 @@ class _ErasureSteps:
         failure_ids = frozenset({*ids, *map(notes_id, ids)})
         self.subject = replace(self.subject, ids=frozenset(ids), failure_ids=failure_ids)
 
-    async def erase_rows(self, database: Database, store: Erasable) -> None:
+    async def erase_rows(self, database: Database, store: Store) -> None:
         by_route = defaultdict(list)
         for row in self.rows[database]:
             discards = row.id in self.discardable
@@ -368,7 +367,7 @@ class _ErasureSteps:
                 )
 
     async def erase_traces(
-        self, database: Database, store: Erasable, *, only_by_id: bool = False
+        self, database: Database, store: Store, *, only_by_id: bool = False
     ) -> None:
         counts = await store.erase_traces(
             self.subject, only_by_id=only_by_id, actor=self._actor, dry_run=self.dry_run
@@ -376,7 +375,7 @@ class _ErasureSteps:
         if not self.subject.mentions:
             self._kept_mentions += counts.pop("mentions", 0)
         self._counts[database].update(counts.elements())
-        pauses = (await database.abilities.pauses()).values()
+        pauses = (await pauses_by_route(database.store)).values()
         if any(self.subject.redact(pause.reason) != pause.reason for pause in pauses):
             self.sources.warn(
                 "pause_reason", "the reason of a pause contains the key until it is resumed"
@@ -451,16 +450,6 @@ class _ErasureSteps:
 
     def result(self, unsent: int, *, remaining: int) -> EraseResult:
         sources = self.sources
-        unsupported = [
-            *(home.title for home in sources.databases if home.abilities.erasable is None),
-            *(
-                f"the database of {consumer.name}"
-                for consumer in sources.consumers
-                if consumer.name not in sources.homes
-            ),
-        ]
-        for title in unsupported:
-            sources.warn("not_erasable", f"{title} is not reached, because its driver cannot erase")
         if sources.incomplete:
             sources.warn(
                 "stopped", "an erasure needs all its databases; repeat it when they are up"
@@ -473,7 +462,7 @@ class _ErasureSteps:
             sources.warn("mentions_kept", f"this leaves {texts} with the key, maybe by coincidence")
         remaining += self._report_archive()
         *places, files = _NOT_REACHED
-        drivers = {driver_of(database.store) for database in sources.databases}
+        drivers = {database.store.name for database in sources.databases}
         if "sqlite" in drivers or self._copies:
             files += _SQLITE_FILES
         titles: dict[Database | str, str] = {
@@ -489,9 +478,7 @@ class _ErasureSteps:
             ],
             unsent=unsent,
             remaining=remaining,
-            complete=not (
-                remaining or unsupported or sources.incomplete or self.is_archive_incomplete
-            ),
+            complete=not (remaining or sources.incomplete or self.is_archive_incomplete),
             not_reached=[*places, files],
             warnings=sources.notices,
         )

@@ -21,6 +21,7 @@ from postroom.operations.notices import Notice, counted
 from postroom.operations.selection import count_rows
 from postroom.operations.sources import Database, Sources
 from postroom.store import Query, consumer_of, inbox_route
+from postroom.store.cancellations import clear_cancelled
 
 _JUST_STARTED = (
     "the consumer is running: an attempt that began in the last few seconds, or in a frozen "
@@ -154,7 +155,7 @@ class Executor:
             self.sources.warn("running_skipped", f"left out: {are_running(running)}")
         refs = [ref for ref in refs if ref.id not in running]
         if any(ref.state is State.READY for ref in refs):
-            workers = await database.abilities.workers()
+            workers = await database.store.workers()
             active = (worker for worker in workers if worker.is_alive or worker.running)
             if any(inbox_route(worker.consumer) == route for worker in active):
                 self.sources.warn("in_flight", _JUST_STARTED)
@@ -165,7 +166,7 @@ class Executor:
         method = broker.replay_dead if replay else broker.discard_dead
         ids = [ref.id for ref in refs]
         if replay:
-            await sources.inbox(source.consumer).abilities.clear_cancellations(source.consumer, ids)
+            await clear_cancelled(sources.inbox(source.consumer).store, source.consumer, ids)
         count = await method(source.group, [ref.position for ref in refs], limit=len(refs))
         if replay and count and (risk := broker.replay_order_risk(source.group)):
             sources.warn("replay_unlocked", risk)

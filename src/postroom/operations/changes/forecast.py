@@ -70,11 +70,7 @@ class _Forecaster:
         self._postroom = sources.postroom
         self._named = {consumer.name: consumer for consumer in sources.consumers}
         self._topics = {consumer.name: consumer.topics for consumer in sources.consumers}
-        self._inboxes = {
-            name: home.abilities.inbox_lookup
-            for name, home in homes.items()
-            if not home.down and home.abilities.inbox_lookup is not None
-        }
+        self._inboxes = {name: home.store for name, home in homes.items() if not home.down}
         self._known = list(homes)
         self._now = now
         self._brokers: dict[str, _Subscriptions] = {}

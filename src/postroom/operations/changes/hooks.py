@@ -21,7 +21,6 @@ from postroom.operations.sources import Database, Sources
 from postroom.route import task_name, type_title
 from postroom.store import Query, Store, consumer_of
 from postroom.store.erasing import KeyRow
-from postroom.store.optional import Abilities
 
 _UNSENT = tuple(state for state in State if state is not State.SENT)
 _PAGE = 200
@@ -110,7 +109,7 @@ async def _has_hook(sources: Sources, database: Database, call: MessageRef) -> b
     """Ask the application, the workers' records and the kept rows; None if none of them tells."""
     hook_type = hook_type_of(call.type)
     types = {name for consumer in sources.consumers for name in consumer.handlers.tasks}
-    for worker in await database.abilities.workers():
+    for worker in await database.store.workers():
         types.update(stats.type for stats in worker.handlers)
     if call.type in types:
         return hook_type in types
@@ -191,11 +190,11 @@ def _describe(refs: Sequence[MessageRef], state: HookState, template: str) -> st
     )
 
 
-async def hooks_of_key(abilities: Abilities, key: str, call_ids: Collection[str]) -> list[KeyRow]:
+async def hooks_of_key(store: Store, key: str, call_ids: Collection[str]) -> list[KeyRow]:
     """Return the hooks of a key's calls; a stored hook may name only its call."""
     return [
         KeyRow(row.route, row.message.id, row.state)
-        async for row in _all_hooks(abilities)
+        async for row in _all_hooks(store)
         if row.message.headers.get(CALL_KEY) == key or call_id_of(row.message) in call_ids
     ]
 
@@ -209,13 +208,8 @@ async def queued_hook_ids(store: Store, rows: Sequence[KeyRow]) -> set[str]:
     return set(filter(None, hook_ids))
 
 
-async def _all_hooks(abilities: Abilities) -> AsyncIterator[Entry]:
-    if (store := abilities.range_searchable) is None:
-        async for row in scan_rows(abilities.store, Query()):
-            if is_hook_type(row.message.type):
-                yield row
-        return
-    # These stores search the headers' JSON, which includes their names.
+async def _all_hooks(store: Store) -> AsyncIterator[Entry]:
+    # The stores search the headers' JSON, which includes their names.
     before = None
     while page := await store.search_range(
         Query(), limit=_PAGE, before_seq=before, header_text=ERROR

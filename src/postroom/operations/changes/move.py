@@ -129,20 +129,22 @@ class Move:
         for side in (new, old):  # their workers go on waiting, and for this move's pause instead
             pause = await side.pause_of(inbox_route(side.name))
             if pause is not None and pause.reason.startswith(WAITS):
-                await side.pauses.resume(pause.route, actor=actor, reason="moving")
+                await side.database.store.resume(pause.route, actor=actor, reason="moving")
         earlier = await old.pause_of(inbox_route(old.name))
         if (
             earlier
             and not earlier.reason.startswith((UNFINISHED, WAITS, *OLD_CODE))
             and not plan.is_repeat
         ):
-            await new.pauses.pause(
+            await new.database.store.pause(
                 inbox_route(new.name), actor=earlier.actor, reason=earlier.reason
             )
             text = f"{old.name} was paused, so {new.name} is too, until `postroom resume`"
             plan.sources.warn("paused", text)
         for side in (new, old):
-            await side.pauses.pause(inbox_route(side.name), actor=actor, reason=plan.pause_reason)
+            await side.database.store.pause(
+                inbox_route(side.name), actor=actor, reason=plan.pause_reason
+            )
         for side in (new, old):  # one may have started since the first check
             await require_stopped(side.database, side.name)
 
@@ -160,7 +162,7 @@ class Move:
         for database in dict.fromkeys((new.database, old.database)):
             place = {"is_source": database is old.database, "is_target": database is new.database}
             detail = json.dumps(fields | place, ensure_ascii=False)
-            audit = database.abilities.require_audit_writer()
+            audit = database.store
             await audit.record(MOVE, actor=actor, detail=detail, count=count)
 
     async def _retire_if_empty(self, actor: str, progress: Progress) -> bool:
@@ -197,4 +199,4 @@ class Move:
         for side in (self.plan.old, self.plan.new):
             pause = await side.pause_of(inbox_route(side.name))
             if pause is not None and pause.reason.startswith(ended):
-                await side.pauses.resume(pause.route, actor=actor, reason="moved")
+                await side.database.store.resume(pause.route, actor=actor, reason="moved")

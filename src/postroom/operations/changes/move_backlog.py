@@ -225,7 +225,7 @@ class BacklogMove:
         broker, group = side.broker, side.consumer.group
         if broker is None:
             return
-        audit = side.database.abilities.require_audit_writer()
+        audit = side.database.store
         with_defaults(broker).report_gaps(
             group, partial(write_gap, audit, RECORDED, actor=side.name)
         )

@@ -4,7 +4,6 @@ import asyncio
 from collections.abc import Collection, Mapping, Sequence
 from dataclasses import dataclass, replace
 from datetime import UTC, datetime, timedelta
-from typing import cast
 
 from postroom._internal.settings_reader import suggestion
 from postroom.app.wiring import resources_of
@@ -37,8 +36,8 @@ from postroom.operations.groups import queue_size
 from postroom.operations.notices import counted
 from postroom.operations.sources import Database, Sources
 from postroom.route import Routes, retyped, task_name, type_title
-from postroom.store import Pausable, Pause, Store, inbox_route
-from postroom.store.moving import ConsumerTables, consumer_tables
+from postroom.store import Pause, Store, inbox_route, pauses_by_route
+from postroom.store.moving import ConsumerTables
 from postroom.store.workers import SkipCount, TypeHistory
 
 Histories = Mapping[str, TypeHistory]
@@ -73,24 +72,19 @@ class Side:
         """Whether its group can be emptied after it was unbound."""
         return self.broker is not None and self.broker.features.unbinding_keeps_messages
 
-    @property
-    def pauses(self) -> Pausable:
-        """Its store; all that can move consumers keep pauses."""
-        return cast("Pausable", self.database.store)
-
     async def pause_of(self, route: str) -> Pause | None:
         """Return a pause in its database."""
-        return (await self.database.abilities.pauses()).get(route)
+        return (await pauses_by_route(self.database.store)).get(route)
 
     async def ignored(self) -> list[SkipCount]:
         """Return the counts of the messages that its workers have ignored, by type."""
-        workers = await self.database.abilities.workers()
+        workers = await self.database.store.workers()
         skips = total_skips([worker for worker in workers if worker.consumer == self.name])
         return [skip for skip in skips if skip.reason == "ignored"]
 
     async def may_have_retried(self) -> bool:
         """Return False if its workers' records show that they left no retries to the broker."""
-        workers = await self.database.abilities.workers()
+        workers = await self.database.store.workers()
         own = [worker for worker in workers if worker.consumer == self.name]
         return not own or any(worker.delays_starts for worker in own)
 
@@ -391,8 +385,8 @@ async def _sides(
         (old, is_old_declared, old_home),
         (new, True, sources.inbox(new_name)),
     ):
-        tables = consumer_tables(home.store)
-        workers = await home.abilities.workers()
+        tables = home.store.consumer_tables()
+        workers = await home.store.workers()
         histories = type_histories(worker for worker in workers if worker.consumer == consumer.name)
         broker = resources_of(postroom).broker_for(consumer)
         sides.append(Side(consumer, is_declared, home, broker, histories, tables))

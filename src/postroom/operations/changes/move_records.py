@@ -4,7 +4,6 @@ from collections.abc import Sequence
 from dataclasses import replace
 from datetime import datetime
 from functools import lru_cache, partial
-from typing import cast
 
 from postroom._derived_ids import MOVED_FROM
 from postroom._gap_log import RECORDED, GapLog, open_gaps, write_gap
@@ -16,10 +15,8 @@ from postroom.operations.changes.move_plan import FOREVER, NEVER, MovePlan
 from postroom.operations.changes.retire import scheduled_tasks
 from postroom.route import local_type
 from postroom.store import IDENTIFIED_AGAIN, inbox_route, periodic_route
-from postroom.store.moving import MovesConsumers
-from postroom.store.optional import KeepsCancellations
+from postroom.store.cancellations import read_cancellations
 from postroom.store.reserved_rows import all_workers, lacks_handler
-from postroom.store.tasks import RunsTasks
 from postroom.store.workers import fingerprint
 
 _IDS_PER_TRANSACTION = 2000
@@ -40,7 +37,7 @@ class RecordMove:
         """Pass on the stored messages of the moving types, in their order."""
         old, new = self._old, self._new
         in_place = old.database is new.database
-        counts = (await old.database.abilities.quick_stats()).counts.get(inbox_route(old.name), {})
+        counts = (await old.database.store.quick_stats()).counts.get(inbox_route(old.name), {})
         total, done = sum(counts.values()), 0
         async for page in stored_pages(old.database, old.name, handled=new.consumer.keep_handled):
             if rows := list(filter(self._plan.moves, page)):
@@ -56,9 +53,9 @@ class RecordMove:
 
     async def _prepare(self, rows: Sequence[Entry]) -> None:
         """Pass on the cancellations, and end the backoff of rows that only lacked their handler."""
-        old_store = cast("KeepsCancellations", self._old.database.store)
-        new_store = cast("KeepsCancellations", self._new.database.store)
-        cancelled = await self._old.database.abilities.cancelled(self._old.name)
+        old_store = self._old.database.store
+        new_store = self._new.database.store
+        cancelled = await read_cancellations(self._old.database.store, self._old.name)
         workers = all_workers(self._new.name)
         for row in rows:
             if (actor := cancelled.get(fingerprint(row.message.id))) is not None:
@@ -96,7 +93,7 @@ class RecordMove:
         """Copy the handled ids, except those whose row shows a type that does not move."""
         old, new = self._old, self._new
         stores = [home.store for home in {self._plan.sources.main, old.database, new.database}]
-        tables = [store.consumer_tables() for store in stores if isinstance(store, MovesConsumers)]
+        tables = [store.consumer_tables() for store in stores]
         read = partial(old.tables.inbox_rows, old.name, limit=_IDS_PER_TRANSACTION)
         until, last, done = to_micros(self._plan.ids_until), None, 0
         while page := await read(after=last):
@@ -141,11 +138,11 @@ class RecordMove:
             if local_type(old.name, name) not in self._plan.types:
                 continue
             moved = replace(record, consumer=new.name, revision=1)
-            await cast("RunsTasks", new.database.store).advance_schedule(moved, (), ())
+            await new.database.store.advance_schedule(moved, (), ())
             if (pause := await old.pause_of(periodic_route(old.name, name))) is not None:
                 route = periodic_route(new.name, name)
-                await new.pauses.pause(route, actor=pause.actor, reason=pause.reason)
-                await old.pauses.resume(pause.route, actor=actor, reason="moved")
+                await new.database.store.pause(route, actor=pause.actor, reason=pause.reason)
+                await old.database.store.resume(pause.route, actor=actor, reason="moved")
             await old.tables.delete_schedules(old.name, [name])
 
     async def copy_gaps(self, actor: str) -> None:
@@ -153,7 +150,7 @@ class RecordMove:
         plan, old, new = self._plan, self._old, self._new
         log = GapLog(old.database.store)
         await log.update()
-        audit = new.database.abilities.require_audit_writer()
+        audit = new.database.store
         for gap in open_gaps(log.recorded, log.cleared):
             if gap.group == old.consumer.group and (plan.retires or gap.topic in plan.topics):
                 moved = replace(gap, group=new.consumer.group)

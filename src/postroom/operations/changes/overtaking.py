@@ -7,7 +7,7 @@ from postroom.operations.groups import by_consumer, has_handler
 from postroom.operations.notices import Notice
 from postroom.operations.positions import OriginalOrder
 from postroom.operations.sources import Sources
-from postroom.store.optional import Abilities
+from postroom.store import Store
 from postroom.store.reconciling import UNSENT
 
 
@@ -22,7 +22,7 @@ async def overtaking_warnings(sources: Sources, order: OriginalOrder) -> list[No
         key, home = None, homes.get(name, sources.main)
         if not home.down:
             with sources.tolerating(home):
-                key = await _reordered_key(sources, name, home.abilities, order)
+                key = await _reordered_key(sources, name, home.store, order)
         if home.down:
             key = await _reordered_key(sources, name, None, order)
         if key is not None:
@@ -36,7 +36,7 @@ async def overtaking_warnings(sources: Sources, order: OriginalOrder) -> list[No
 
 
 async def _reordered_key(
-    sources: Sources, name: str, inbox: Abilities | None, order: OriginalOrder
+    sources: Sources, name: str, inbox: Store | None, order: OriginalOrder
 ) -> str | None:
     consumer = next((given for given in sources.consumers if given.name == name), None)
 

@@ -105,7 +105,7 @@ class ControlledReplay:
         watchers: dict[_Origin, Watcher] = {}
         for source, route in by_source(refs):
             if isinstance(source, StoreSource):
-                watchers[source, route] = RowWatcher(source.database.abilities, route)
+                watchers[source, route] = RowWatcher(source.database.store, route)
             else:
                 watchers[source, route] = await _letter_watcher(sources, source)
         return cls(watchers, control)
@@ -303,11 +303,11 @@ class ControlledReplay:
 
 async def _letter_watcher(sources: Sources, source: BrokerSource) -> LetterWatcher:
     home = (await sources.inboxes()).get(source.consumer)
-    if home is None or home.down or home.abilities.inbox_lookup is None:
+    if home is None or home.down:
         raise InboxUnknown(
             f"the inbox of {source.consumer} was not found or cannot be read, so a controlled "
             "replay cannot tell whether its dead letters succeed",
             fix="pass the consumer in `consumers`, or replay without `control`",
         )
     letters = await (source if source.ids is None else replace(source, ids=None)).letters()
-    return LetterWatcher(source, home.abilities, [letter.position for letter in letters])
+    return LetterWatcher(source, home.store, [letter.position for letter in letters])

@@ -19,6 +19,7 @@ from postroom.store import (
     Pause,
     consumer_of,
     inbox_route,
+    pauses_by_route,
     periodic_route,
     periodic_task_of,
     route_title,
@@ -66,27 +67,26 @@ async def change_pause(
         route = periodic_route(record.consumer, record.name)
     elif (consumer := consumer_of(route)) is not None:
         database = await _home_of(sources, consumer)
-    elif route not in await database.abilities.pauses():
+    elif route not in await pauses_by_route(database.store):
         await _check_route(sources, route)
-    if (store := database.abilities.pausable) is None:
-        raise _unsupported(route)
+    store = database.store
     warnings = []
     if action == "pause":
         warnings = await _warnings(sources, database, route)
-    elif current := (await database.abilities.pauses()).get(route):
+    elif current := (await pauses_by_route(database.store)).get(route):
         warnings = await _resume_warnings(sources, current, consumer, task)
         await _end_wait(database, current, actor)
     change = store.pause if action == "pause" else store.resume
     if changed := await change(route, actor=actor, reason=reason):
         announce(sources, action, 1)
-    pause = (await database.abilities.pauses()).get(route)
+    pause = (await pauses_by_route(database.store)).get(route)
     return PauseResult(route=route, changed=changed, pause=pause, warnings=tuple(warnings))
 
 
 async def _end_wait(database: Database, pause: Pause, actor: str) -> None:
     """Record that a waiting consumer starts without a move, or its workers pause it again."""
     if pause.reason.startswith(WAITS) and (consumer := consumer_of(pause.route)):
-        audit = database.abilities.require_audit_writer()
+        audit = database.store
         await audit.record(START_ANEW, actor=actor, detail=consumer_detail(consumer), count=1)
 
 
@@ -101,20 +101,15 @@ async def _resume_warnings(
     return []
 
 
-def _unsupported(route: str) -> InvalidOperation:
-    problem = f"the store of {route_title(route)} keeps no pauses"
-    return InvalidOperation(f"{problem}; stop its processes instead")
-
-
 async def _home_of(sources: Sources, consumer: str) -> Database:
     """A group in a broker does not count: it does not tell which database its consumer reads."""
     routes, homes = sources.postroom.routes, sources.homes
     if consumer not in homes:
-        if any(given.name == consumer for given in sources.consumers):
-            raise _unsupported(inbox_route(consumer))
         homes = {name: sources.main for route in routes for name in route.consumers}
         homes |= await sources.inboxes()
-        for database, pauses in (await sources.each(lambda home: home.abilities.pauses())).items():
+        for database, pauses in (
+            await sources.each(lambda home: pauses_by_route(home.store))
+        ).items():
             homes |= dict.fromkeys(filter(None, map(consumer_of, pauses)), database)
     home = homes.get(consumer)
     if home is not None and not home.down:
@@ -132,7 +127,7 @@ async def _home_of(sources: Sources, consumer: str) -> Database:
 async def _check_route(sources: Sources, name: str) -> None:
     routes = sources.postroom.routes
     if (route := routes.named(name)) is None:
-        stats = await sources.main.abilities.quick_stats()
+        stats = await sources.main.store.quick_stats()
         served = (served for relay in stats.relays for served in relay.routes)
         known = {*(route.name for route in routes), *stats.counts, *served}
         if name not in known:
@@ -150,7 +145,7 @@ async def _check_route(sources: Sources, name: str) -> None:
 async def _warnings(sources: Sources, database: Database, route: str) -> list[Notice]:
     if periodic_task_of(route):
         return []
-    relays = (await database.abilities.quick_stats()).relays
+    relays = (await database.store.quick_stats()).relays
     warnings = []
     if not live_relays(relays, route):
         text = f"no process of {route_title(route)} has a heartbeat in {database.title}"

@@ -28,7 +28,6 @@ from postroom.operations.changes.guard import enforce, prune_risk
 from postroom.operations.notices import Notice
 from postroom.operations.sources import Database, Sources
 from postroom.store import Store
-from postroom.store.external import Replicating
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -140,7 +139,7 @@ class Prune:
             return before
         own = max(self._inbox, self._postroom.settings.retention.inbox)
         consumers = {status.consumer for status in await database.store.inboxes(window=own)}
-        consumers.update(await database.abilities.consumers_with_state(before=before))
+        consumers.update(await database.store.consumers_with_state(before=before))
         if not (longer := await longer_retentions(database.store, sorted(consumers), than=own)):
             return before
         for name, period in longer.items():
@@ -153,7 +152,7 @@ async def _note_unconfirmed(
     sources: Sources, store: Store, before: datetime, *, dry_run: bool
 ) -> None:
     """Say so if old messages of external routes were kept."""
-    if not isinstance(store, Replicating) or (dry_run and not store.verify_external):
+    if dry_run and not store.verify_external:
         return
     if await store.has_external(before=before):
         message = (
@@ -166,12 +165,12 @@ async def _note_unconfirmed(
 async def _note_kept_versions(sources: Sources, database: Database, retention: timedelta) -> None:
     """Name the idle consumers without inbox rows whose old key versions a prune has left."""
     now = await database.store.now()
-    consumers = set(await database.abilities.consumers_with_state(before=now - retention))
+    consumers = set(await database.store.consumers_with_state(before=now - retention))
     if consumers:
         consumers -= {status.consumer for status in await database.store.inboxes(window=retention)}
     longer = await longer_retentions(database.store, consumers, than=retention)
     for name in sorted(consumers):
-        newest = await database.abilities.last_version_change(name, before=now)
+        newest = await database.store.last_version_change(name, before=now)
         if newest is not None and now - newest > longer.get(name, retention):
             message = (
                 f"{name} has changed no key version for {span(now - newest)} and may have "

@@ -44,8 +44,7 @@ from postroom.operations.notices import counted
 from postroom.operations.selection import known_consumers
 from postroom.operations.sources import Database, Sources
 from postroom.route import task_name
-from postroom.store import consumer_of, inbox_route, periodic_task_of
-from postroom.store.moving import consumer_tables
+from postroom.store import consumer_of, inbox_route, pauses_by_route, periodic_task_of
 from postroom.store.tasks import ScheduleRecord
 
 _IDS_PER_TRANSACTION = 5000
@@ -70,7 +69,7 @@ class Retirement:
         stored = Counter[str]()
         async for page in stored_pages(self.database, self.name, handled=True):
             stored.update(row.state.value for row in page)
-        ids, versions = await consumer_tables(self.database.store).count_ids(self.name)
+        ids, versions = await self.database.store.consumer_tables().count_ids(self.name)
         queues = [queue for own in self.queues.values() for queue in own]
         return ConsumerChangeResult(
             stored=dict(stored),
@@ -84,10 +83,10 @@ class Retirement:
     async def run(self, actor: str, progress: Progress) -> ConsumerChangeResult:
         """Delete it all; the audit record comes first, so that no deletion lacks one."""
         counts = await self.count()
-        store = consumer_tables(self.database.store)
+        store = self.database.store.consumer_tables()
         stored = sum(counts.stored.values())
         detail = consumer_detail(self.name)
-        audit = self.database.abilities.require_audit_writer()
+        audit = self.database.store
         await audit.record(RETIRE, actor=actor, detail=detail, count=stored + counts.queued)
         dropped = await self._drop_groups()
         if dropped and self.is_empty:
@@ -123,29 +122,29 @@ class Retirement:
         return dropped
 
     async def _delete_records(self, actor: str) -> None:
-        abilities, name = self.database.abilities, self.name
-        store, route = consumer_tables(abilities.store), inbox_route(name)
-        log = GapLog(abilities.store)
+        store, name = self.database.store, self.name
+        tables, route = store.consumer_tables(), inbox_route(name)
+        log = GapLog(store)
         await log.update()
         for gap in open_gaps(log.recorded, log.cleared):
             if gap.group in _groups(self.sources, name):
-                await write_gap(abilities.require_audit_writer(), CLEARED, gap, actor=actor)
-        await store.delete_schedules(name, await scheduled_tasks(self.database, name))
-        for relay in (await abilities.quick_stats()).relays:
+                await write_gap(store, CLEARED, gap, actor=actor)
+        await tables.delete_schedules(name, await scheduled_tasks(self.database, name))
+        for relay in (await store.quick_stats()).relays:
             if relay.routes == (route,):  # the heartbeat of a killed worker
-                await abilities.store.leave(relay.name)
-        for paused in await abilities.pauses():
+                await store.leave(relay.name)
+        for paused in await pauses_by_route(store):
             owner, _ = periodic_task_of(paused) or (consumer_of(paused), None)
-            if owner == name and abilities.pausable is not None:
-                await abilities.pausable.resume(paused, actor=actor, reason="retired")
-        workers = [worker.name for worker in await abilities.workers() if worker.consumer == name]
-        await store.delete_consumer(name, workers)
+            if owner == name:
+                await store.resume(paused, actor=actor, reason="retired")
+        workers = [worker.name for worker in await store.workers() if worker.consumer == name]
+        await tables.delete_consumer(name, workers)
 
 
 async def scheduled_tasks(database: Database, consumer: str) -> dict[str, ScheduleRecord]:
     """Return the records of the consumer's periodic tasks by name; none without their table."""
     try:
-        records = await database.abilities.schedules()
+        records = await database.store.schedules()
     except SchemaMismatch:
         return {}
     return {record.name: record for record in records if record.consumer == consumer}
@@ -155,7 +154,6 @@ async def plan_retirement(sources: Sources, name: str, *, force: bool) -> Retire
     """Refuse a consumer that runs, or whose name the database does not know."""
     database = sources.inbox(name)
     require_up(sources)
-    consumer_tables(database.store)
     if not force and name not in sources.homes:
         await _require_known(database, name)
     queues = await own_queues_of(sources, name, database)
@@ -232,10 +230,10 @@ async def retired_since(database: Database, moves: Iterable[PastMove]) -> bool:
 
 
 async def _require_known(database: Database, name: str) -> None:
-    abilities = database.abilities
-    known = {*known_consumers(await abilities.quick_stats())}
-    known |= {worker.consumer for worker in await abilities.workers()}
-    known |= set(filter(None, map(consumer_of, await abilities.pauses())))
+    store = database.store
+    known = {*known_consumers(await store.quick_stats())}
+    known |= {worker.consumer for worker in await store.workers()}
+    known |= set(filter(None, map(consumer_of, await pauses_by_route(store))))
     if name in known or await scheduled_tasks(database, name):
         return
     if await last_record(database.store, RETIRE, name):
@@ -273,7 +271,7 @@ async def own_queues_of(
 
 async def _may_have_group(sources: Sources, name: str, home: Database) -> bool:
     """Return False if a group of that name can only be another service's."""
-    workers = [worker for worker in await home.abilities.workers() if worker.consumer == name]
+    workers = [worker for worker in await home.store.workers() if worker.consumer == name]
     moves = moved_away(await past_moves(home.store), name, {}).values()
     if any(move.new == name for move in moves):
         return False  # it has taken its group to another database

@@ -3,7 +3,6 @@
 from collections.abc import Sequence
 from dataclasses import replace
 from datetime import datetime
-from typing import cast
 
 from postroom._internal.arguments import check_arguments
 from postroom._internal.settings_reader import suggestion
@@ -16,7 +15,7 @@ from postroom.operations.sources import Database, Sources
 from postroom.route import local_type
 from postroom.schedule import Schedule
 from postroom.store import Kept, Pause, Query, inbox_route
-from postroom.store.tasks import TICK, RunsTasks, ScheduleRecord
+from postroom.store.tasks import TICK, ScheduleRecord
 from postroom.stores.actions import audit_detail
 
 _GRANT = "grant update on postroom_schedule"
@@ -26,7 +25,7 @@ async def find_schedule(
     sources: Sources, task: str, consumer: str | None
 ) -> tuple[Database, ScheduleRecord]:
     """Return the only periodic task of this name; raises InvalidOperation."""
-    by_database = await sources.each(lambda database: database.abilities.schedules())
+    by_database = await sources.each(lambda database: database.store.schedules())
     known = {
         (record.consumer, record.name): (database, record)
         for database, records in by_database.items()
@@ -128,6 +127,6 @@ async def _write(
     ticks: Sequence[Kept] = (),
     skipped: Sequence[datetime] = (),
 ) -> bool:
-    store = cast("RunsTasks", database.store)
+    store = database.store
     record = replace(record, revision=record.revision + 1)
     return await store.advance_schedule(record, ticks, skipped)

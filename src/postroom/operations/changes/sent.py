@@ -12,7 +12,6 @@ from postroom.operations.changes.forecast import Replayed
 from postroom.operations.changes.guard import require_bounds, resend_risk
 from postroom.operations.changes.overtaking import overtaking_warnings
 from postroom.operations.history import AuditHistory
-from postroom.operations.notices import Notice
 from postroom.operations.positions import OriginalOrder, ordered_pages, unknown_order
 from postroom.operations.selection import (
     ALL,
@@ -30,10 +29,6 @@ from postroom.store.reconciling import SentRow
 KEEP_HANDLED = (
     "a consumer keeps the messages that it has stored and handled only with `keep_handled=True`, "
     "and stores all messages only with `mode='store-first'`"
-)
-_UNORDERED = Notice(
-    code="out_of_order",
-    message="this store's driver cannot restore the order that an earlier replay has changed",
 )
 
 
@@ -56,11 +51,11 @@ class SentPlan(Plan):
         await history.update()
         order, left = OriginalOrder(history), self.count
         now, expired = to_micros(await home.store.now()), 0
-        # They would become dead letters. Only these stores can replay chosen rows.
-        skips_expired = self.consumer is not None and home.abilities.positioned is not None
+        # They would become dead letters.
+        skips_expired = self.consumer is not None
         # The limit follows the current seqs, so that repeating the command takes the next rows.
         for query in self.queries:
-            async for page in ordered_pages(home.abilities, query, ALL if skips_expired else left):
+            async for page in ordered_pages(home.store, query, ALL if skips_expired else left):
                 rows = [row for row in page if not (skips_expired and _has_expired(row, now))]
                 expired += len(page) - len(rows)
                 await order.add(rows[:left])
@@ -80,8 +75,6 @@ class SentPlan(Plan):
         if self.consumer is None:
             sources.warnings += await overtaking_warnings(sources, order)
             self._warn_of_destinations({row.route for row in order.selected()})
-        if home.abilities.positioned is None and any(seqs != sorted(seqs) for seqs in self.seqs):
-            sources.warnings.append(_UNORDERED)
 
     def _warn_of_destinations(self, routes: Collection[str]) -> None:
         for route in self.sources.postroom.routes:
@@ -102,9 +95,7 @@ class SentPlan(Plan):
         """Run each query once, because a replayed row can match again."""
         home, done = self.sources.inbox(self.consumer), 0
         for query, seqs in zip(self.queries, self.seqs, strict=True):
-            if (store := home.abilities.positioned) is None:
-                done += await self.sources.desk(home, actor).replay(query, limit=len(seqs))
-            elif count := await store.replay_rows(query, seqs, actor=actor):
+            if count := await home.store.replay_rows(query, seqs, actor=actor):
                 announce(self.sources, "replay", count)
                 done += count
         return done

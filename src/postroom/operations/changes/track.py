@@ -16,7 +16,6 @@ from postroom.operations.passive import broker_not_read, can_browse
 from postroom.operations.selection import scan_rows
 from postroom.operations.sources import Sources
 from postroom.store import Query, Store, consumer_of, inbox_route
-from postroom.store.optional import Abilities
 from postroom.store.reserved_rows import waits_without_failure
 
 _UNSENT = tuple(state for state in State if state is not State.SENT)
@@ -51,15 +50,15 @@ async def unsent_rows(store: Store, route: str, ids: Collection[str]) -> dict[st
 
 
 async def arrivals(
-    inbox: Abilities, consumer: str, ids: Collection[str]
+    inbox: Store, consumer: str, ids: Collection[str]
 ) -> tuple[dict[str, Entry | None], bool]:
     """Return the replayed dead letters that have reached their consumer, and whether that is all.
 
     Each id has its stored row, or None if it was handled.
     """
-    rows: dict[str, Entry | None] = {**await unsent_rows(inbox.store, inbox_route(consumer), ids)}
+    rows: dict[str, Entry | None] = {**await unsent_rows(inbox, inbox_route(consumer), ids)}
     others = [message_id for message_id in ids if message_id not in rows]
-    if inbox.inbox_lookup is None or len(others) > _MAX_LOOKUPS:
+    if len(others) > _MAX_LOOKUPS:
         return rows, False
     return rows | {other: None for other in others if consumer in await inbox.handled(other)}, True
 
@@ -93,7 +92,7 @@ async def _letters(
     if action == "discard":
         counts["finished"] = 0 if unread else len(pins)
     elif pins:
-        inbox, ids = sources.inbox(source.consumer).abilities, [pin.id for pin in pins]
+        inbox, ids = sources.inbox(source.consumer).store, [pin.id for pin in pins]
         counts += await _replayed(source, inbox, ids, before, unread=unread)
     if counts.total() < total:
         sources.warnings.append(broker_not_read(source.server, source.group, dead))
@@ -102,7 +101,7 @@ async def _letters(
 
 async def _replayed(
     source: BrokerSource,
-    inbox: Abilities,
+    inbox: Store,
     ids: list[str],
     before: Sequence[QueueStatus],
     *,

@@ -10,8 +10,7 @@ from postroom.operations.changes.refs import MessageRef, make_ref
 from postroom.operations.changes.track import arrivals, unsent_rows
 from postroom.operations.dead.sources import BrokerSource, message_of_row
 from postroom.operations.selection import ALL, live_relays, scan_rows
-from postroom.store import Query, consumer_of, inbox_route, route_title
-from postroom.store.optional import Abilities
+from postroom.store import Query, Store, consumer_of, inbox_route, pauses_by_route, route_title
 from postroom.store.reserved_rows import waits_for_version, waits_without_failure
 
 
@@ -32,17 +31,17 @@ _UNFINISHED = (State.READY, State.HELD, State.WAITING)
 class RowWatcher:
     """Watches rows, which are sent or deleted when they succeed."""
 
-    abilities: Abilities
+    store: Store
     route: str
 
     async def not_running(self) -> str | None:
         """Return why no process would take the messages, going by the heartbeats."""
-        if self.route in await self.abilities.pauses():
+        if self.route in await pauses_by_route(self.store):
             name = consumer_of(self.route)
             target = shell.quote(name) if name else f"--route {shell.quote(self.route)}"
             title = route_title(self.route)
             return f"an operator has paused {title} (`postroom resume {target}` ends that)"
-        relays = (await self.abilities.quick_stats()).relays
+        relays = (await self.store.quick_stats()).relays
         serving = live_relays(relays, self.route)
         if any(self.route not in one.paused_routes for one in serving):
             return None
@@ -54,7 +53,7 @@ class RowWatcher:
 
     async def outcomes(self, refs: Sequence[MessageRef]) -> Mapping[MessageRef, ReplayResult]:
         """Return the results of those of these replayed messages that have one."""
-        rows = await unsent_rows(self.abilities.store, self.route, [ref.id for ref in refs])
+        rows = await unsent_rows(self.store, self.route, [ref.id for ref in refs])
         return await self.judge({ref: rows.get(ref.id) for ref in refs})
 
     async def judge(
@@ -72,7 +71,7 @@ class RowWatcher:
         waiting = []
         for key in keys:
             query = Query(states=_UNFINISHED, route=self.route, key=key)
-            async for row in scan_rows(self.abilities.store, query):
+            async for row in scan_rows(self.store, query):
                 untried = row.state is not State.WAITING and not row.attempts
                 if untried or waits_for_version(row.error or ""):
                     waiting.append(make_ref(refs[0].source, message_of_row(row)))
@@ -81,7 +80,7 @@ class RowWatcher:
     async def _is_blocked(self, key: str) -> bool:
         """Return whether the key's head is parked or has failed; a slow head does not count."""
         query = Query(states=(State.WAITING, State.DEAD), route=self.route, key=key)
-        heads = await self.abilities.store.find(query, limit=ALL)
+        heads = await self.store.find(query, limit=ALL)
         return any(head.blocks and not waits_without_failure(head) for head in heads)
 
 
@@ -103,7 +102,7 @@ def _outcome(row: Entry | None, *, blocked: bool) -> ReplayResult | None:
 class LetterWatcher:
     """Watches a broker's dead letters, which are in their consumer's inbox when they succeed."""
 
-    def __init__(self, source: BrokerSource, inbox: Abilities, positions: Sequence[int]) -> None:
+    def __init__(self, source: BrokerSource, inbox: Store, positions: Sequence[int]) -> None:
         """Take the positions of all the group's dead letters before the replay."""
         self._source = source
         self._inbox = RowWatcher(inbox, inbox_route(source.consumer))
@@ -115,7 +114,7 @@ class LetterWatcher:
         """Check the group's consumers while messages wait: Redis may not count an idle one."""
         queues = await self._source.queues()
         is_subscribed = any(one.consumers for one in queues)
-        if is_subscribed and self._inbox.route in await self._inbox.abilities.pauses():
+        if is_subscribed and self._inbox.route in await pauses_by_route(self._inbox.store):
             return await self._inbox.not_running()  # a paused consumer may stay subscribed
         waiting = {one.consumers for one in queues if one.ready}
         return f"consumer {self._source.consumer} is not running" if waiting == {0} else None
@@ -138,9 +137,7 @@ class LetterWatcher:
             self._expected = len(letters)
             dead = {one.message.id: one for one in letters if one.position not in self._untouched}
             found |= {r: ReplayResult("failed", dead[r.id].reason) for r in refs if r.id in dead}
-        rows, _ = await arrivals(
-            self._inbox.abilities, self._source.consumer, [ref.id for ref in refs]
-        )
+        rows, _ = await arrivals(self._inbox.store, self._source.consumer, [ref.id for ref in refs])
         return found | await self._inbox.judge(
             {ref: rows[ref.id] for ref in refs if ref.id in rows}
         )

@@ -25,8 +25,7 @@ from postroom.operations.dead.sources import (
 from postroom.operations.notices import Notice, first_line
 from postroom.operations.selection import ALL
 from postroom.operations.sources import Database, Sources
-from postroom.store.browsing import Browsable
-from postroom.store.type_spellings import matches_type
+from postroom.store import Store
 
 _MAX_TYPES = 5
 _MAX_TEXT = 500
@@ -186,20 +185,20 @@ async def _parts(scan: MessageScan, indexes: dict[int, DeadIndex] | None) -> lis
         if (
             indexes is None
             or not isinstance(source, StoreSource)
-            or (store := source.database.abilities.browsable) is None
             or source.query.ids
             or source.query.key is not None
         ):
             parts.append(await _scanned(scan, source))
         elif not (database := source.database).down:
             with scan.sources.tolerating(database):
+                store = database.store
                 if database not in marks:
                     marks[database] = await indexes.setdefault(id(store), DeadIndex(store)).read()
                 parts.append(_indexed(store, marks[database], source))
     return parts
 
 
-def _indexed(store: Browsable, marks: Marks, source: StoreSource) -> _Part:
+def _indexed(store: Store, marks: Marks, source: StoreSource) -> _Part:
     async def load(numbers: Collection[int]) -> list[DeadMessage]:
         rows = await store.entries_at(list(numbers))
         return [message_of_row(row) for row in rows if row.state is State.DEAD]
@@ -210,7 +209,7 @@ def _indexed(store: Browsable, marks: Marks, source: StoreSource) -> _Part:
         for kind in marks
         if query.route in {None, kind.route}
         and kind.route not in source.skipped
-        and matches_type(query.type, kind.type)
+        and query.has_type(kind.type)
         and (within := _between(marks[kind], query.settled_from, query.settled_before))
     }
     return _Part(matching, load, source)

@@ -7,7 +7,8 @@ from collections.abc import Iterator, Mapping, Sequence
 from typing import NamedTuple
 
 from postroom.operations.dead.causes import CauseCache
-from postroom.store.browsing import BLOCK, TIME_MODULUS, Browsable, Checksum, DeadRows
+from postroom.store import Store
+from postroom.store.browsing import BLOCK, TIME_MODULUS, Checksum, DeadRows
 
 _READ = 4000
 """About how many rows one query reads; a relay on SQLite waits for it."""
@@ -46,7 +47,7 @@ class DeadIndex:
     replay is audited, so the times are compared only after the audit log has grown.
     """
 
-    def __init__(self, store: Browsable) -> None:
+    def __init__(self, store: Store) -> None:
         self.store = store
         self._blocks: dict[int, _Block] = {}
         self._causes = CauseCache()

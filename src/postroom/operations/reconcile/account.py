@@ -4,7 +4,7 @@ from collections import Counter, defaultdict
 from collections.abc import AsyncIterator, Collection, Sequence
 from datetime import datetime, timedelta
 from functools import lru_cache
-from typing import Literal, cast
+from typing import Literal
 
 from postroom import ids
 from postroom._internal.clock import to_micros
@@ -26,8 +26,7 @@ from postroom.operations.reconcile.model import ConsumerBalance
 from postroom.operations.selection import scan_rows
 from postroom.operations.sources import Sources
 from postroom.store import Query, inbox_route
-from postroom.store.moving import MovesConsumers
-from postroom.store.reconciling import Reconcilable, SentRow
+from postroom.store.reconciling import SentRow
 
 _CONNECTOR_LAG = timedelta(minutes=5)
 """A row of an external route is sent from its put, so it counts as in flight for this long."""
@@ -48,7 +47,6 @@ class Account:
         self._sources = sources
         self._consumer = consumer
         self._home = sources.inbox(consumer.name)
-        self._inbox = self._home.abilities.reconcilable if consumer.name in sources.homes else None
         self._histories = histories
         self._now = now
         self._counts: Counter[str] = Counter()
@@ -68,8 +66,6 @@ class Account:
             if consumer.type_from is not None and receives(postroom, consumer, route, message):
                 return "it sets `type_from`, so their handler is unknown"
             return _NOT_SUBSCRIBED
-        if self._inbox is None:
-            return "its store driver does not support reconcile"
         if consumer.ids not in (ids.own, ids.native):
             return "it sets `ids`, so its inbox may know them by other ids"
         return _EXPECTED if consumer.handlers.uses_inbox(message) else "its handler has inbox=False"
@@ -86,9 +82,9 @@ class Account:
         self._counts[_NOT_SUBSCRIBED] += len(kinds.pop(_NOT_SUBSCRIBED, ()))
         expected = kinds.pop(_EXPECTED, [])
         self._unknown.update({reason: len(others) for reason, others in kinds.items()})
-        if expected and self._inbox is not None and not self._home.down:
+        if expected and not self._home.down:
             with self._sources.tolerating(self._home):
-                absent = await self._inbox.unmarked(self.name, [row.id for row in expected])
+                absent = await self._home.store.unmarked(self.name, [row.id for row in expected])
                 handled = await self._handled_by_former([r for r in expected if r.id in absent])
                 self._sort(expected, set(absent) - handled)
                 return
@@ -104,7 +100,7 @@ class Account:
             )
         for takeover in self._takeovers or ():
             store = sources.inbox(takeover.old).store
-            if takeover.new != self.name or not isinstance(store, MovesConsumers):
+            if takeover.new != self.name:
                 continue
             for history in takeover.types:
                 ids = [row.id for row in rows if covers([history.type], row.type)]
@@ -116,10 +112,10 @@ class Account:
 
     async def note_left_out(self, rows: Sequence[SentRow]) -> None:
         """Messages outside the selection can be the broker's backlog."""
-        if self.candidates and self._inbox is not None and not self._home.down:
+        if self.candidates and not self._home.down:
             rows = list(filter(self.can_check, rows))
             with self._sources.tolerating(self._home):
-                absent = await self._inbox.unmarked(self.name, [row.id for row in rows])
+                absent = await self._home.store.unmarked(self.name, [row.id for row in rows])
                 self.candidates.add([row for row in rows if row.id in absent], is_selected=False)
 
     def _sort(self, rows: Sequence[SentRow], absent: Collection[str]) -> None:
@@ -193,7 +189,7 @@ class Account:
             kind = self._kind_of(row.route, row.topic, row.type)
             return kind == _EXPECTED and row.id not in discards and row.id not in self.candidates
 
-        return order.arrivals(self._home.abilities, self.name, expects)
+        return order.arrivals(self._home.store, self.name, expects)
 
     async def _find_overtaken(self, order: OriginalOrder) -> None:
         async for row, has_arrived in self._arrivals(order):
@@ -300,14 +296,14 @@ class Account:
 
     async def _use_failures(self, *, unread_dead: bool, include_in_flight: bool) -> None:
         """Find the retries that a broker cannot count, and the dead letters that it cannot list."""
-        if (store := self._home.abilities.failure_log) is None:
-            return
         route = inbox_route(self.name)
         retried_since = self._now - self._consumer.retry.backoff.maximum - _RETRY_LAG
         retrying = 0
         for page in self.candidates.pages():
             for message in page:
-                failures = [row for row in await store.failures(message.id) if row.route == route]
+                failures = [
+                    row for row in await self._home.store.failures(message.id) if row.route == route
+                ]
                 for last in failures[-1:]:
                     if last.outcome == "dead" and unread_dead:
                         self._counts["dead"] += self.candidates.remove([message.id])
@@ -331,7 +327,7 @@ class Account:
             wanted = [message.id for message in page]
             rows = scan_rows(self._home.store, Query(route=inbox_route(self.name), ids=wanted))
             stored = [row async for row in rows]
-            absent = await cast("Reconcilable", self._inbox).unmarked(self.name, wanted)
+            absent = await self._home.store.unmarked(self.name, wanted)
             states = await self._states_of([row for row in stored if row.message.id in absent])
             for message_id in wanted:
                 state = states.get(message_id) if message_id in absent else State.SENT

@@ -16,7 +16,8 @@ from postroom.operations.reconcile.account import Account
 from postroom.operations.reconcile.model import ConsumerBalance, Reconciliation
 from postroom.operations.selection import Selection, matching_sent, with_spellings
 from postroom.operations.sources import Sources, require_consumers, warn_of_sensitive
-from postroom.store.reconciling import Reconcilable, SentRow
+from postroom.store import Store
+from postroom.store.reconciling import SentRow
 
 _PAGE = 2000
 Progress = Callable[[int, float], object]
@@ -33,7 +34,7 @@ async def compare(
     """Read the outbox once, with one page in memory."""
     consumers = _chosen(sources, selection.consumer)
     now = await sources.main.store.now()
-    outbox = sources.main.abilities.require_reconcilable()
+    outbox = sources.main.store
     histories = {database: AuditHistory(database.store) for database in sources.databases}
     await sources.each(lambda database: histories[database].update())
     accounts = [
@@ -95,7 +96,7 @@ async def compare(
 
 
 async def _rows_before_period(
-    outbox: Reconcilable, selection: Selection, now: datetime
+    outbox: Store, selection: Selection, now: datetime
 ) -> Sequence[SentRow]:
     """Return a sample of older matches, which tells a quiet period from a wrong outbox."""
     if selection.since is None or selection.since > now:

@@ -13,8 +13,7 @@ from postroom.errors import ListingUnavailable
 from postroom.observe.stalls import WATCH, read_stalls
 from postroom.operations.groups import queue_size
 from postroom.operations.reconcile.candidates import Candidates
-from postroom.store import Store, inbox_route
-from postroom.store.optional import Abilities
+from postroom.store import Store, inbox_route, pauses_by_route
 
 _POLL = 0.25
 _QUIET = 1.0
@@ -69,7 +68,7 @@ async def watch_backlog(
             stalls = {} if is_counted else await read_stalls(inbox, [consumer.name])
             backlog.is_busy = any(stalls.get(consumer.name, ()))
             if not is_counted and any(queue.consumers for queue in queues):
-                pauses = await Abilities(inbox).pauses()
+                pauses = await pauses_by_route(inbox)
                 backlog.is_paused_in_place = inbox_route(consumer.name) in pauses
             return backlog
         if arrived_at - began >= _MAX_WAITS * quiet:

@@ -10,7 +10,6 @@ log of the consumer's database.
 
 from collections.abc import AsyncIterator, Mapping, Sequence
 from dataclasses import dataclass, replace
-from typing import cast
 
 from postroom._cloudevents import event_of
 from postroom._internal.clock import to_micros
@@ -29,7 +28,6 @@ from postroom.operations.reconcile.model import Reconciliation
 from postroom.operations.selection import known_consumers, scan_rows
 from postroom.operations.sources import Sources
 from postroom.store import Query, consumer_of
-from postroom.store.reconciling import Reconcilable
 
 _BATCH = 100
 """Messages per transaction; their payloads are in memory."""
@@ -78,7 +76,7 @@ class RepairPlan(Plan):
         missing.remove_expired(to_micros(now))
         for page in missing.pages(_BATCH):
             messages = await self._messages(page)
-            yield await cast("Reconcilable", store).redeliver(consumer.name, messages, actor=actor)
+            yield await store.redeliver(consumer.name, messages, actor=actor)
         await Account(self.sources, consumer, histories, now).warn_of_new_arrivals(missing)
 
     async def _messages(self, page: Sequence[MissingMessage]) -> list[Message]:
@@ -104,7 +102,7 @@ async def plan_repair(report: Reconciliation, _limit: int) -> RepairPlan:
     missing, compared = report._candidates, report._sources  # noqa: SLF001
     sources = await Sources(compared.postroom, compared.consumers).open()
     sources.warnings[:] = [notice for notice in sources.warnings if notice.code != "shared_inbox"]
-    stats = await sources.each(lambda database: database.abilities.quick_stats())
+    stats = await sources.each(lambda database: database.store.quick_stats())
     for name, candidates in missing.items():
         if (home := sources.inbox(name)) in stats and name not in known_consumers(stats[home]):
             text = (

@@ -4,7 +4,6 @@ import asyncio
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from dataclasses import replace
 from datetime import timedelta
-from typing import cast
 
 from postroom.app import Postroom
 from postroom.app.wiring import resources_of
@@ -16,8 +15,7 @@ from postroom.message import State
 from postroom.operations.groups import queue_size
 from postroom.operations.selection import ALL
 from postroom.operations.status.model import PENDING
-from postroom.store import Pause, Query, Store, consumer_of, inbox_route
-from postroom.store.optional import Abilities
+from postroom.store import Pause, Query, Store, consumer_of, inbox_route, pauses_by_route
 from postroom.store.reserved_rows import AWAITS_HANDLER
 
 POLL_INTERVAL = 0.1
@@ -31,7 +29,7 @@ def outbox_empty(postroom: Postroom) -> Empty:
 
     async def empty() -> bool:
         store = postroom.store
-        pauses = await Abilities(store).pauses()
+        pauses = await pauses_by_route(store)
         for route in postroom.routes:
             if route.name in pauses:
                 continue
@@ -90,7 +88,7 @@ async def paused_routes(postroom: Postroom) -> list[Pause]:
     """Return the pauses that keep this relay's routes from becoming empty."""
     return [
         pause
-        for route, pause in (await Abilities(postroom.store).pauses()).items()
+        for route, pause in (await pauses_by_route(postroom.store)).items()
         if postroom.routes.named(route) and await _has_work(postroom.store, route)
     ]
 
@@ -106,8 +104,7 @@ async def paused_consumers(postroom: Postroom, consumers: Sequence[Consumer]) ->
 
 
 async def _pause_of(consumer: Consumer) -> Pause | None:
-    store = cast("Store", consumer.store)  # a mere `Writer` may have pauses too
-    return (await Abilities(store).pauses()).get(inbox_route(consumer.name))
+    return (await pauses_by_route(consumer.store)).get(inbox_route(consumer.name))
 
 
 def queues_empty(
@@ -148,8 +145,6 @@ def queues_empty(
 async def _has_stored_work(consumer: Consumer) -> bool:
     """Return whether the consumer has stored messages that are ready, due or being handled."""
     store = consumer.store
-    if not isinstance(store, Store):
-        return False
     route = inbox_route(consumer.name)
     if await running_rows(store, Query(states=(State.WAITING,), route=route)):
         return True
@@ -167,9 +162,8 @@ async def count_stored(consumers: Sequence[Consumer]) -> int:
     """Return how many messages still wait in the inboxes of these consumers."""
     count = 0
     for consumer in consumers:
-        if isinstance(consumer.store, Store):
-            counts = (await consumer.store.stats()).counts.get(inbox_route(consumer.name), {})
-            count += sum(counts.get(state, 0) for state in PENDING)
+        counts = (await consumer.store.stats()).counts.get(inbox_route(consumer.name), {})
+        count += sum(counts.get(state, 0) for state in PENDING)
     return count
 
 

@@ -5,15 +5,13 @@ from datetime import timedelta
 
 from postroom.operations.status.problems import ProblemCode, StatusNotice
 from postroom.store import Store
-from postroom.store.failover import REPAIR, FollowsFailovers, describe_change
+from postroom.store.failover import REPAIR, describe_change
 
 _SHOWN_FOR = timedelta(days=1)
 
 
 async def failover_notices(store: Store, owner: str | None) -> list[StatusNotice]:
     """Return a warning if there was a change; `owner` is the consumer of a separate database."""
-    if not isinstance(store, FollowsFailovers):
-        return []
     records = sorted(await store.server_records(), key=lambda record: record.since)
     if not records:
         return []

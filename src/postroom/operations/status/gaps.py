@@ -100,7 +100,7 @@ async def clear_gaps(sources: Sources, gaps: Collection[Gap], *, actor: str) -> 
     """Record in each consumer's database that an operator has dealt with these gaps."""
     for gap in gaps:
         database = sources.inbox(consumer_of_group(sources.postroom.name, gap.group))
-        await write_gap(database.abilities.require_audit_writer(), CLEARED, gap, actor=actor)
+        await write_gap(database.store, CLEARED, gap, actor=actor)
 
 
 def _counts(status: Status, *, is_certain: bool) -> list[tuple[tuple[str, str], int]]:

@@ -85,11 +85,10 @@ from postroom.store import (
     Stats,
     Store,
     consumer_of,
-    driver_of,
     inbox_route,
+    pauses_by_route,
     periodic_task_of,
 )
-from postroom.store.browsing import Browsable
 from postroom.store.reserved_rows import lacks_handler, waits_without_failure
 from postroom.store.workers import Worker
 
@@ -328,11 +327,10 @@ class StatusReader:
         if postroom is not self.host:
             await postroom.__aenter__()
         await resources_of(postroom).open_store(store, wait=False)
-        abilities = database.abilities
-        stats = await (abilities.quick_stats() if self.monitoring else store.stats())
-        pauses = await abilities.pauses()
+        stats = await (store.quick_stats() if self.monitoring else store.stats())
+        pauses = await pauses_by_route(store)
         paused = filter(None, map(consumer_of, pauses))
-        workers = await abilities.workers()
+        workers = await store.workers()
         # One that has ignored all its messages may have no inbox row.
         working = (worker.consumer for worker in workers if worker.is_alive or worker.skipped)
         known = {*known_consumers(stats), *sources.homes, *paused, *working}
@@ -340,7 +338,7 @@ class StatusReader:
         names = [name for name in sorted(stalls) if sources.homes.get(name, database) is database]
         introduce(postroom, names)
         # On SQLite, a probe would wait for a running handler's write lock, and report an outage.
-        is_locked = driver_of(store) == "sqlite" and bool(running_messages(workers))
+        is_locked = store.name == "sqlite" and bool(running_messages(workers))
         probes = [
             await self._probe(postroom, consumer)
             for consumer in (self._given(postroom) if self.probe and not is_locked else ())
@@ -621,11 +619,8 @@ async def _route_status(
 async def _parked(store: Store, route: str) -> tuple[ParkedKey, ...]:
     """Return the oldest of the keys that dead letters block."""
     dead = Query(states=(State.DEAD,), route=route)
-    if isinstance(store, Browsable):
-        places = await store.blocked_heads(dead, limit=_SAMPLED)
-        rows = await store.entries_at([place.seq for place in places])
-    else:
-        rows = await store.find(dead, limit=_SAMPLED)
+    places = await store.blocked_heads(dead, limit=_SAMPLED)
+    rows = await store.entries_at([place.seq for place in places])
     parked: dict[str, str] = {}
     for row in sorted(rows, key=lambda row: row.seq):
         if row.state is State.DEAD and row.blocks and row.message.key is not None:

@@ -25,8 +25,6 @@ from postroom.operations.status.problems import ProblemCode, StatusFinding, Stat
 from postroom.route import local_type
 from postroom.schedule import Schedule
 from postroom.store import Pause, Query, Store, inbox_route, periodic_route
-from postroom.store.debouncing import Debounces
-from postroom.store.optional import Abilities
 from postroom.store.tasks import ScheduleRecord, is_replayed, tick_time
 from postroom.store.workers import Worker, running_in
 
@@ -43,7 +41,7 @@ async def read_schedules(
 ) -> tuple[Sequence[ScheduleRecord], list[StatusFinding]]:
     """Return the records; without their table, a problem for each consumer that needs it."""
     try:
-        return tuple(await Abilities(store).schedules()), []
+        return tuple(await store.schedules()), []
     except SchemaMismatch as error:
         problem = f"its periodic tasks do not run: {error.reason}"
         return (), [
@@ -114,14 +112,10 @@ async def _oldest_call(store: Store, record: ScheduleRecord, last_row: Entry) ->
     rows = [last_row]
     states = (State.READY, State.WAITING, State.HELD)
     query = Query(states=states, route=inbox_route(record.consumer))
-    if isinstance(store, Debounces):  # this has an index, whereas `find` would read the backlog
-        # The first may be a dead letter that parks the key.
-        queued = await store.queued_after(replace(last_row, seq=0), limit=2)
-        if ids := [row.message_id for row in queued if row.seq < last_row.seq]:
-            rows += await store.find(replace(query, ids=ids), limit=len(ids))
-    else:
-        for state in states:  # one query for all would read the sent rows too
-            rows += await store.find(replace(query, states=(state,), key=record.name), limit=1)
+    # This has an index, whereas `find` would read the backlog. The first row may be a dead letter.
+    queued = await store.queued_after(replace(last_row, seq=0), limit=2)
+    if ids := [row.message_id for row in queued if row.seq < last_row.seq]:
+        rows += await store.find(replace(query, ids=ids), limit=len(ids))
     return min(rows, key=lambda row: row.seq)
 
 

@@ -9,7 +9,7 @@ A stored message also counts as a duplicate if its effect was committed before i
 as after a crash or a long attempt. A message that expires in the outbox or the broker, and a
 duplicate that a broker or a webhook receiver drops, never reach a worker and are not counted.
 
-`abilities.skip_advice` gives advice in these cases:
+`consumer/skip_advice.py` gives advice in these cases:
 
 - All messages are ignored, and none has ever taken effect.
 - 20 messages in a row are ignored, stale or duplicates, and none has taken effect for 15 minutes.

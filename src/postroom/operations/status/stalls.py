@@ -32,7 +32,7 @@ from postroom.operations.sources import Sources
 from postroom.operations.status.attempts import SET_CONCURRENCY, is_within_own_limit
 from postroom.operations.status.model import ConsumerStatus, Status
 from postroom.operations.status.problems import ProblemCode, StatusFinding
-from postroom.store.lock_holders import FindsLockHolders, LockHolder, LockHolders
+from postroom.store.lock_holders import LockHolder, LockHolders
 from postroom.store.workers import Worker
 
 STALLED_AFTER = timedelta(seconds=45)
@@ -196,8 +196,6 @@ def _may_be_blocked(attempt: RunningMessage, now: datetime) -> bool:
 
 async def _lock_holders(inbox: ConsumerStatus, sources: Sources, age: timedelta) -> LockHolders:
     store = sources.inbox(inbox.name).store
-    if not isinstance(store, FindsLockHolders):
-        return LockHolders()
     try:
         async with asyncio.timeout(_TIMEOUT):
             return await store.lock_holders(within=age + _HEARTBEAT_DELAY)

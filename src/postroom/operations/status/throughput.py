@@ -9,7 +9,7 @@ from datetime import UTC, datetime, timedelta
 
 from postroom.operations.members import CONCURRENCY
 from postroom.operations.status.reader import StatusReader
-from postroom.store import Activity, ActivityReader, Store
+from postroom.store import Activity, Store
 
 STEP = timedelta(seconds=5)
 _BACKFILL = timedelta(minutes=5)
@@ -59,8 +59,6 @@ class Throughput:
         return not any(await asyncio.gather(*updates, return_exceptions=True))
 
     async def _update(self, store: Store, counts: dict[datetime, Activity]) -> None:
-        if not isinstance(store, ActivityReader):
-            return
         now = await store.now()
         until = now - (now - _EPOCH) % STEP
         since = max([until - _BACKFILL, *(at + STEP - _RECOUNTED for at in counts)])

@@ -16,6 +16,7 @@ from postroom.operations.timeline.outcomes import ConsumerOutcome, broker_waits,
 from postroom.operations.timeline.steps import TimelineStep, steps_of
 from postroom.operations.timeline.waits import Wait, pausing_waits, row_waits, running_waits
 from postroom.store import consumer_of, inbox_route
+from postroom.store.cancellations import read_cancellations
 from postroom.store.workers import fingerprint
 
 
@@ -75,7 +76,7 @@ async def _cancellations(evidence: Evidence, outcomes: Sequence[ConsumerOutcome]
     for outcome in outcomes:
         home = evidence.home(outcome.consumer)
         if outcome.state in {"waiting", "no_record"} and home is not None and not home.down:
-            cancelled = await home.abilities.cancelled(outcome.consumer)
+            cancelled = await read_cancellations(home.store, outcome.consumer)
             if actor := cancelled.get(fingerprint(evidence.id)):
                 text = f"it was cancelled by {actor}, so no worker starts it"
                 waits.append(Wait(code="cancelled", route=inbox_route(outcome.consumer), text=text))

@@ -33,12 +33,13 @@ from postroom.store import (
     AuditRecord,
     Failure,
     Query,
+    Store,
     consumer_of,
     inbox_route,
+    pauses_by_route,
 )
 from postroom.store.browsing import Participants
 from postroom.store.lane import Pause
-from postroom.store.optional import Abilities
 from postroom.store.reserved_rows import notes_id
 from postroom.store.workers import FinishedAttempt, Worker, fingerprint
 
@@ -183,9 +184,7 @@ async def collect(sources: Sources, message_id: str, *, quick: bool) -> Evidence
     else:
         evidence.id = message_id
     evidence.pauses = await sources.optional("the pauses", _pauses)
-    audit = await sources.optional(
-        "the audit log", lambda abilities: abilities.store.audit(limit=_MAX_AUDITED)
-    )
+    audit = await sources.optional("the audit log", lambda store: store.audit(limit=_MAX_AUDITED))
     records = dict.fromkeys(one for _, one in reversed(audit))
     evidence.audit = sorted(records, key=lambda one: one.at)
     if evidence.found:
@@ -202,20 +201,20 @@ def _topic(postroom: Postroom, evidence: Evidence) -> str | None:
     return None if message is None else message.topic or message.type
 
 
-async def _participants(abilities: Abilities, *, exact: bool) -> Sequence[Participants]:
-    if not exact and (store := abilities.range_searchable) is not None:
+async def _participants(store: Store, *, exact: bool) -> Sequence[Participants]:
+    if not exact:
         return [await store.participants()]
-    stats = await abilities.quick_stats()
+    stats = await store.quick_stats()
     return [Participants(stats.relays, known_consumers(stats))]
 
 
 async def _read_records(evidence: Evidence, message_id: str) -> None:
-    async def handled(abilities: Abilities) -> Sequence[Mapping[str, datetime]]:
-        return () if abilities.inbox_lookup is None else [await abilities.handled(message_id)]
+    async def handled(store: Store) -> Sequence[Mapping[str, datetime]]:
+        return [await store.handled(message_id)]
 
-    async def failures(abilities: Abilities) -> Sequence[Failure]:
+    async def failures(store: Store) -> Sequence[Failure]:
         ids = (message_id, notes_id(message_id))
-        return [failure for one in ids for failure in await abilities.failures(one)]
+        return [failure for one in ids for failure in await store.failures(one)]
 
     sources = evidence.sources
     evidence.rows = await _rows(sources, message_id)
@@ -228,8 +227,8 @@ async def _read_records(evidence: Evidence, message_id: str) -> None:
     evidence.notes = [record for record in records if record.outcome == "note"]
 
 
-async def _pauses(abilities: Abilities) -> Sequence[Pause]:
-    return list((await abilities.pauses()).values())
+async def _pauses(store: Store) -> Sequence[Pause]:
+    return list((await pauses_by_route(store)).values())
 
 
 async def _rows(sources: Sources, message_id: str) -> list[tuple[Database, Entry]]:
@@ -253,11 +252,11 @@ async def _read_chain(evidence: Evidence, *, quick: bool) -> None:
     times = [start, *evidence.handled.values(), *(entry.settled_at for _, entry in evidence.rows)]
     header, limit = (CAUSATION, evidence.id), _MAX_CAUSED + 1
 
-    async def read(abilities: Abilities) -> Sequence[Entry]:
+    async def read(store: Store) -> Sequence[Entry]:
         if not quick:
-            return await newest(abilities, query, limit=limit, header=header)
+            return await newest(store, query, limit=limit, header=header)
         near, bounded = await newest_near(
-            abilities, query, filter(None, times), limit=limit, header=header
+            store, query, filter(None, times), limit=limit, header=header
         )
         if bounded:
             sources.note("search_bounded", _NEAR)

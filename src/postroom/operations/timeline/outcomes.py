@@ -200,8 +200,7 @@ def _why_unknown(evidence: Evidence, name: str) -> str | None:
     if home.down:
         return "its database cannot be used"
     if home not in evidence.inboxes:
-        cannot = f"the {home.store.name} store cannot look up inbox rows"
-        return cannot if home.abilities.inbox_lookup is None else "its inbox could not be read"
+        return "its inbox could not be read"
     if consumer is not None and (why := _why_unrecorded(consumer, evidence.message)):
         return why
     if _may_be_pruned(evidence, name, home):

@@ -164,7 +164,7 @@ async def _head(database: Database, row: Entry) -> Entry | None:
     if (key := row.message.key) is None:
         return None
     query = Query(states=[State.WAITING, State.DEAD], route=row.route, key=key)
-    earlier = await newest(database.abilities, query, limit=ALL, before_seq=row.seq)
+    earlier = await newest(database.store, query, limit=ALL, before_seq=row.seq)
     blocking = (one for one in earlier if one.blocks)
     return min(blocking, key=lambda one: one.seq, default=None)
 

@@ -10,7 +10,7 @@ from postroom.stores.memory.tables import Tables
 def erase_traces(
     tables: Tables, subject: Subject, *, only_by_id: bool, dry_run: bool
 ) -> Counter[Trace]:
-    """Implement `Erasable.erase_traces`."""
+    """Implement `Store.erase_traces`."""
     counts: Counter[Trace] = Counter()
 
     def erases(trace: Trace) -> bool:

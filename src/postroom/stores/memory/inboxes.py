@@ -3,15 +3,17 @@
 from collections.abc import Mapping, Sequence
 from datetime import datetime, timedelta
 
-from postroom.store import InboxStatus, RelayStatus, inbox_route
-from postroom.store.store_extensions import IDLE_INTERVALS
+from postroom.store import IDLE_INTERVALS, InboxStatus, RelayStatus, inbox_route
 from postroom.stores.actions import Cutoffs, idle_interval
 from postroom.stores.memory.tables import Mark
 from postroom.stores.rows import is_served
 
 
 def inboxes(
-    inbox: Mapping[Mark, datetime], window: timedelta, relays: Sequence[RelayStatus]
+    inbox: Mapping[Mark, datetime],
+    window: timedelta,
+    relays: Sequence[RelayStatus],
+    at: datetime | None,
 ) -> list[InboxStatus]:
     """Return the status of each consumer that has inbox rows, sorted by name."""
     times: dict[str, list[datetime]] = {}
@@ -22,7 +24,7 @@ def inboxes(
             consumer=consumer,
             first_at=min(handled),
             last_at=max(handled),
-            old_before=_old_before(handled, window),
+            old_before=_old_before([time for time in handled if at is None or time < at], window),
             alive=is_served(inbox_route(consumer), relays),
         )
         for consumer, handled in sorted(times.items())
@@ -41,6 +43,8 @@ def outdated(inbox: Mapping[Mark, datetime], cutoffs: Cutoffs) -> list[Mark]:
 
 def _old_before(handled: Sequence[datetime], window: timedelta) -> datetime | None:
     """Return the cutoff: step back from the newest row, by at least one interval per step."""
+    if not handled:
+        return None
     interval = timedelta(microseconds=idle_interval(window))
     moment = max(handled)
     for _ in range(IDLE_INTERVALS):

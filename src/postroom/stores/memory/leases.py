@@ -12,12 +12,11 @@ from postroom.stores.memory.tables import LaneRow, Tables
 
 
 def renew(
-    tables: Tables, relay: str, routes: Mapping[str, bool], lease: timedelta, now: int
+    tables: Tables, relay: str, routes: Mapping[str, int], lease: timedelta, now: int
 ) -> None:
-    """Record the relay's heartbeat and the routes it can reach."""
-    served = {route: int(reachable) for route, reachable in routes.items()}
+    """Record the relay's heartbeat and its `stored_loads`."""
     tables.relays[relay] = Heartbeat(
-        name=relay, seen_at=now, lease=span_micros(lease), suspected_at=None, routes=served
+        name=relay, seen_at=now, lease=span_micros(lease), suspected_at=None, routes=routes
     )
     for route in routes:
         for number in range(LANES):

@@ -12,6 +12,7 @@ from postroom.store.statement import Statement
 from postroom.store.workers import HandOver
 from postroom.stores.memory.changes import Changes
 from postroom.stores.memory.tables import Mark
+from postroom.stores.neutral import NeutralStore
 
 
 @dataclass(frozen=True, slots=True)
@@ -24,12 +25,17 @@ class MemoryStatement(Statement):
     """The inbox rows that it has written."""
 
 
-class MemoryWriter:
+class MemoryWriter(NeutralStore):
     """Implements the `Writer` contract."""
 
     def insert(self, messages: Sequence[Addressed]) -> Statement:
         """Return the statement that adds these rows, in this order."""
         return _statement("insert", lambda changes: changes.insert(messages))
+
+    def external_refusal(self, route: str) -> str | None:
+        """Return None: it is an ordinary route here, so that tests need no connector."""
+        del route
+        return None
 
     def cancel(self, message_ids: Collection[str]) -> Statement:
         """Return the statement that deletes messages that are still scheduled; 1 row for each."""

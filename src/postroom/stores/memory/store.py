@@ -7,6 +7,7 @@ from dataclasses import replace
 from datetime import datetime, timedelta
 
 from postroom._internal.clock import Clock, SystemClock, span_micros, to_micros
+from postroom.diagnostics import Problem
 from postroom.message import Entry, Message, State
 from postroom.store import (
     KEPT_FAILURES,
@@ -23,15 +24,16 @@ from postroom.store import (
     consumer_of,
     inbox_route,
 )
+from postroom.store.browsing import Participants
+from postroom.store.cancellations import clear_before_replay
 from postroom.store.debouncing import QueuedRow
 from postroom.store.erasing import KeyRow, Subject, Trace
 from postroom.store.failover import PAUSE_ACTOR, PAUSE_REASON, ServerRecord, unrecorded_change
-from postroom.store.lane import Lane, LeasedLanes, Pause
-from postroom.store.optional import Abilities
+from postroom.store.lane import Lane, Lease, Load, Pause
+from postroom.store.moving import ConsumerTables
 from postroom.store.outcome import Settled
 from postroom.store.reconciling import SentRow
-from postroom.store.reserved_rows import all_workers, bucket_key, retention_key
-from postroom.store.store_extensions import ResumedLanes
+from postroom.store.reserved_rows import PruneRecord, all_workers, bucket_key, retention_key
 from postroom.store.tasks import ScheduleRecord, hooks_of, skip_detail
 from postroom.store.workers import HandOver, Worker, fingerprint, running_in
 from postroom.stores import worker_records
@@ -43,13 +45,14 @@ from postroom.stores.actions import (
     pause_detail,
     replay_of,
 )
-from postroom.stores.balancing import LaneId
+from postroom.stores.balancing import LaneId, stored_loads
 from postroom.stores.intervals import Intervals
 from postroom.stores.memory import inboxes, leases
+from postroom.stores.memory.browsing import MemoryBrowsing
 from postroom.stores.memory.changes import Changes
 from postroom.stores.memory.erasing import erase_traces
 from postroom.stores.memory.locks import CommitSignal, WriteLock
-from postroom.stores.memory.statements import MemoryWriter
+from postroom.stores.memory.moving import MemoryConsumerTables
 from postroom.stores.memory.stats import activity_of, stats_of
 from postroom.stores.memory.tables import (
     Key,
@@ -67,7 +70,7 @@ from postroom.stores.token_bucket import reserve
 _FEATURES = StoreFeatures(wakes=True, durable=False, many_processes=False)
 
 
-class MemoryStore(MemoryWriter):
+class MemoryStore(MemoryBrowsing):
     """An in-memory outbox and inbox for tests. Thread-safe; rows last as long as the object.
 
         store = MemoryStore()
@@ -77,6 +80,8 @@ class MemoryStore(MemoryWriter):
     `release_chunk` is how many held rows of a key become ready at once.
     """
 
+    name = "memory"
+
     def __init__(self, *, clock: Clock | None = None, release_chunk: int = 500) -> None:
         self._clock = clock or SystemClock()
         self._release_chunk = release_chunk
@@ -84,11 +89,6 @@ class MemoryStore(MemoryWriter):
         self._mutex = threading.RLock()
         self._write_lock = WriteLock()
         self._commits = CommitSignal()
-
-    @property
-    def name(self) -> str:
-        """The driver's name."""
-        return "memory"
 
     @property
     def features(self) -> StoreFeatures:
@@ -108,6 +108,18 @@ class MemoryStore(MemoryWriter):
     def schema(self) -> str:
         """Return no SQL."""
         return ""
+
+    async def pending_migrations(self) -> Sequence[str]:
+        """Return no names."""
+        return ()
+
+    async def uses_alembic(self) -> bool:
+        """Return False."""
+        return False
+
+    async def diagnose(self) -> Sequence[Problem]:
+        """Return no problems."""
+        return ()
 
     # In the caller's transaction
 
@@ -131,21 +143,19 @@ class MemoryStore(MemoryWriter):
         lease: timedelta,
         renewal: timedelta,
         busy: Collection[Lane] = (),
-    ) -> Sequence[Lane]:
+        load: Load = Load.AVAILABLE,
+    ) -> Lease:
         """Renew the lease, acquire and rebalance lanes, and return all that the relay now owns."""
         now = to_micros(self._clock.now())
         with self._mutex:
-            leases.renew(self._tables, relay, routes, lease, now)
+            leases.renew(self._tables, relay, stored_loads(routes, load), lease, now)
             gone = leases.gone(self._tables, renewal, now)
             shares = leases.balance(self._tables, relay, gone, busy)
             leases.forget(self._tables, gone)
             owned = leases.owned_by(self._tables, relay)
             lanes = [Lane(*lane_id, self._tables.lanes[lane_id].epoch) for lane_id in owned]
-            return LeasedLanes(
-                lanes,
-                abandoned=shares.abandoned,
-                surplus=shares.surplus,
-                pauses=self._tables.pauses.values(),
+            return shares.lease_of(
+                lanes, self._tables.pauses.values(), self._tables.relays.keys() - gone
             )
 
     async def give(self, lanes: Sequence[Lane]) -> None:
@@ -225,14 +235,16 @@ class MemoryStore(MemoryWriter):
         """Return the time of the store's clock."""
         return self._clock.now()
 
-    async def sweep(self, lanes: Sequence[Lane], *, limit: int, orphans: bool) -> Swept:
+    async def sweep(
+        self, lanes: Sequence[Lane], *, limit: int, orphans: bool, resumed: Sequence[Lane] = ()
+    ) -> Swept:
         """Make the due rows of these lanes ready, at most `limit` rows of each kind."""
         now = self._clock.now()
         with self._mutex:
             lane_ids = self._tables.owned(lanes)
-            if isinstance(lanes, ResumedLanes):
-                resumed = self._tables.owned(lanes.resumed)
-                self._tables.place_overdue(self._due(State.SCHEDULED, resumed, now), now)
+            if resumed:
+                overdue = self._due(State.SCHEDULED, self._tables.owned(resumed), now)
+                self._tables.place_overdue(overdue, now)
             due = self._due(State.WAITING, lane_ids, now)[:limit]
             for row in due:
                 self._tables.change(replace(row, state=State.READY, blocks=False, due_at=None))
@@ -263,10 +275,26 @@ class MemoryStore(MemoryWriter):
         with self._mutex:
             return stats_of(self._tables, self._relay_statuses(), self._clock.now())
 
-    async def find(self, query: Query, *, limit: int) -> Sequence[Entry]:
-        """Return matching rows in `seq` order."""
-        with self._mutex:
-            return self._tables.matching(query, tuple(State), limit)
+    async def quick_stats(self) -> Stats:
+        """Return `stats` without counts of sent rows, and with 0 for each consumer's inbox."""
+        stats = await self.stats()
+        unsent: dict[str, dict[State, int]] = {
+            route: {state: count for state, count in counts.items() if state is not State.SENT}
+            for route, counts in stats.counts.items()
+        }
+        counts = {route: own for route, own in unsent.items() if own}
+        return replace(stats, counts=counts, inbox=dict.fromkeys(stats.inbox, 0))
+
+    async def participants(self) -> Participants:
+        """Return the relays and consumers."""
+        stats = await self.quick_stats()
+        routes = [*stats.counts, *(route for relay in stats.relays for route in relay.routes)]
+        consumers = {*stats.inbox, *filter(None, map(consumer_of, routes))}
+        return Participants(stats.relays, sorted(consumers))
+
+    def consumer_tables(self) -> ConsumerTables:
+        """Return the steps of a move or a retirement."""
+        return MemoryConsumerTables(self._tables, self._mutex, self._keep_now)
 
     async def handled(self, message_id: str) -> Mapping[str, datetime]:
         """Return when each consumer marked the message."""
@@ -393,7 +421,7 @@ class MemoryStore(MemoryWriter):
     async def replay(self, query: Query, *, limit: int, actor: str, dry_run: bool) -> int:
         """Make matching dead rows ready, and sent or waiting ones if named; return how many."""
         if not dry_run:
-            await Abilities(self).clear_before_replay(query, limit)
+            await clear_before_replay(self, query, limit)
         with self._mutex:
             rows = self._tables.matching(query, replay_of(query).states, limit)
             return len(rows) if dry_run else self._replay(query, rows, actor)
@@ -452,10 +480,12 @@ class MemoryStore(MemoryWriter):
                 self._tables.change(replace(row, blocks=False))
             return self._acted("release", actor, audit_detail(query), len(rows), dry_run=dry_run)
 
-    async def inboxes(self, *, window: timedelta) -> Sequence[InboxStatus]:
+    async def inboxes(
+        self, *, window: timedelta, at: datetime | None = None
+    ) -> Sequence[InboxStatus]:
         """Return the consumers with inbox rows, by name."""
         with self._mutex:
-            return inboxes.inboxes(self._tables.inbox, window, self._relay_statuses())
+            return inboxes.inboxes(self._tables.inbox, window, self._relay_statuses(), at)
 
     async def consumers_with_state(self, *, before: datetime) -> Collection[str]:
         """Return the consumers that have key versions or start counts from before then."""
@@ -524,6 +554,26 @@ class MemoryStore(MemoryWriter):
                     self._audit("prune", actor, cutoffs.record.detail, len(sent) + len(marks))
         return len(sent), len(marks)
 
+    async def prune_rows(self, seqs: Sequence[int], *, before: datetime, actor: str) -> int:
+        """Delete these rows if they were sent before then, and the failures of that age."""
+        with self._mutex:
+            rows = filter(None, map(self._tables.outbox.get, set(seqs)))
+            old = [
+                row for row in rows if row.state is State.SENT and is_before(row.settled_at, before)
+            ]
+            for row in old:
+                self._tables.remove(row)
+            self._tables.prune_failures(before)
+            detail = PruneRecord(sent_before=before, archived=True).detail
+            return self._acted("prune", actor, detail, len(old), dry_run=False)
+
+    async def restore(self, rows: Sequence[Entry], *, actor: str) -> int:
+        """Add the rows as ready replays, except those that the outbox has; return how many."""
+        with self._mutex:
+            ids = [row.message.id for row in rows if self._tables.restore(row)]
+            detail = audit_detail(Query(ids=ids), positions_kept=True)
+            return self._acted("replay", actor, detail, len(ids), dry_run=False)
+
     async def audit(self, *, limit: int) -> Sequence[AuditRecord]:
         """Return the audit log, newest first."""
         with self._mutex:
@@ -579,7 +629,7 @@ class MemoryStore(MemoryWriter):
         with self._mutex:
             return list(self._tables.server_records.values())
 
-    # The methods of `RunsTasks`
+    # Tasks
 
     async def schedules(self) -> Sequence[ScheduleRecord]:
         """Return the records of the periodic tasks."""
@@ -601,7 +651,7 @@ class MemoryStore(MemoryWriter):
             await self.record("skip", actor=record.consumer, detail=detail, count=len(skipped))
         return True
 
-    # The methods of `RecordsWorkers`
+    # Workers
 
     async def may_record_workers(self) -> bool:
         """Return True: there is no schema."""
@@ -694,7 +744,7 @@ class MemoryStore(MemoryWriter):
         return True
 
     async def reidentify(self, entry: Entry, message: Message) -> bool:
-        """Change a stored message's identity; see `Reidentifies`."""
+        """Change a stored message's identity."""
         with self._mutex:
             return self._tables.reidentify(entry, message, self._clock.now())
 

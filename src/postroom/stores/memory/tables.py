@@ -15,7 +15,6 @@ from postroom.store.failover import CommitsLostError, HandledOn, OtherServerErro
 from postroom.store.lane import Lane, Pause, lane_of
 from postroom.store.outcome import Dead, Outcome, Retry, Sent
 from postroom.store.tasks import ScheduleRecord
-from postroom.store.type_spellings import matches_type
 from postroom.store.workers import HandOver
 from postroom.stores.actions import set_back
 from postroom.stores.balancing import LaneId
@@ -138,6 +137,26 @@ class Tables:
         first_seq = self.first_seqs.get(entry.seq, entry.seq)
         self.move_to_end(entry)
         self.first_seqs[self._last_seq] = first_seq
+
+    def restore(self, entry: Entry) -> bool:
+        """Append an archived row as a ready replay; return False if the outbox has it."""
+        message = entry.message
+        if (entry.route, message.id) in self.ids:
+            return False
+        self.append(
+            Entry(
+                seq=0,
+                route=entry.route,
+                lane=lane_of(message.key, message.id),
+                state=State.READY,
+                message=message,
+                created_at=entry.created_at,
+                replayed=True,
+            )
+        )
+        if message.key is not None:
+            self.first_seqs[self._last_seq] = entry.seq
+        return True
 
     def change(self, entry: Entry) -> None:
         """Replace the row with the seq of this entry."""
@@ -334,7 +353,7 @@ def matches(entry: Entry, query: Query) -> bool:
         and (not query.ids or message.id in query.ids)
         and query.route in {None, entry.route}
         and query.key in {None, message.key}
-        and matches_type(query.type, message.type)
+        and query.has_type(message.type)
         and query.topic in {None, message.topic}
         and _between(query.created_from, entry.created_at, query.created_before)
         and _between(query.settled_from, entry.settled_at, query.settled_before)

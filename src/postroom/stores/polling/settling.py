@@ -66,7 +66,8 @@ async def settle(
     """Settle the rows that the relay still owns; with `optimistic`, it may raise RowsChanged."""
     lane_ids = await fence(tx, lanes)
     owned = [row for row in settled if (row.entry.route, row.entry.lane) in lane_ids]
-    await require_commits(tx, owned)
+    if not tx.single_writer:  # an SQLite file has no server that could lose commits
+        await require_commits(tx, owned)
     entries = [row.entry for row in owned]
     all_sent = all(isinstance(one.outcome, Sent) for one in settled)
     if optimistic and all_sent and await _settle_without_reading(tx, entries, keep=keep):

@@ -16,12 +16,11 @@ from postroom._internal.clock import (
     to_micros,
 )
 from postroom.message import Entry
-from postroom.store import Addressed, Query, StoreFeatures, Swept, inbox_route
+from postroom.store import IDLE_INTERVALS, Addressed, Query, StoreFeatures, Swept, inbox_route
 from postroom.store.finding_work import PendingWork
 from postroom.store.lane import Lane
 from postroom.store.outcome import Settled
 from postroom.store.statement import Executor, Statement
-from postroom.store.store_extensions import IDLE_INTERVALS
 from postroom.stores.actions import Action
 from postroom.stores.passwords import Password
 from postroom.stores.polling import reading, settling, steps, sweeping
@@ -226,11 +225,13 @@ class PollingStore(ServerStore):
         """Return the time of the database server."""
         return from_micros(await self._pool.run(None, lambda tx: tx.value("clock")))
 
-    async def sweep(self, lanes: Sequence[Lane], *, limit: int, orphans: bool) -> Swept:
+    async def sweep(
+        self, lanes: Sequence[Lane], *, limit: int, orphans: bool, resumed: Sequence[Lane] = ()
+    ) -> Swept:
         """Make the due rows of these lanes ready; writes nothing when nothing is due."""
         if not lanes:
             return Swept()
-        await place_overdue(self._dialect, lanes)
+        await place_overdue(self._dialect, resumed)
         look = partial(sweeping.look, lanes=lanes, progress=self._progress, limit=limit)
         found = await self._pool.run(None, partial(look, orphans=orphans))
         if not found.anything:

@@ -7,7 +7,7 @@ from dataclasses import replace
 from datetime import datetime, timedelta
 from functools import partial
 from operator import methodcaller
-from typing import Any
+from typing import Any, Self
 from urllib.parse import quote, urlencode
 
 from asyncpg import QueryCanceledError
@@ -28,7 +28,7 @@ from postroom.store.external import (
     Unverified,
 )
 from postroom.store.finding_work import NewRow, PendingWork
-from postroom.store.lane import Lane, LeasedLanes
+from postroom.store.lane import Lane, Lease, Load
 from postroom.store.lock_holders import LockHolder, LockHolders
 from postroom.store.outcome import Settled
 from postroom.store.reserved_rows import all_workers
@@ -160,6 +160,11 @@ class PostgresqlStore(ServerStore):
         separator = "&" if "?" in location else "?"
         return location + separator + urlencode(options, quote_via=quote) if options else location
 
+    @property
+    def location(self) -> object:
+        """With the DSN, because `url` hides passwords, and sometimes more."""
+        return self.url, self.dsn
+
     # In the caller's transaction
 
     def insert(self, messages: Sequence[Addressed]) -> Statement:
@@ -169,6 +174,11 @@ class PostgresqlStore(ServerStore):
     def insert_external(self, messages: Sequence[Addressed], routes: Collection[str]) -> Statement:
         """Return the statement of `insert`, but with the rows of these routes sent and marked."""
         return statements.insert_external(self._sql, messages, routes, self._now())
+
+    def external_refusal(self, route: str) -> str | None:
+        """Return None: a connector can read this database."""
+        del route
+        return None
 
     def _statement(self, name: str, rows: Sequence[Values]) -> Statement:
         return statements.statement(self._sql, name, rows, self._now())
@@ -341,7 +351,7 @@ class PostgresqlStore(ServerStore):
         """Report a connector that has skipped rows, until its publication is recreated."""
         await self._database.write(partial(replication.record_skip, actor=actor))
 
-    def limited_to(self, horizon: int | None) -> PostgresqlStore:
+    def limited_to(self, horizon: int | None) -> Self:
         """Return a view of this open store that trusts the slot only up to this horizon."""
         view = copy(self)
         view._is_limited, view._horizon_limit = True, horizon  # noqa: SLF001 - its own class
@@ -379,20 +389,24 @@ class PostgresqlStore(ServerStore):
         lease: timedelta,
         renewal: timedelta,
         busy: Collection[Lane] = (),
-    ) -> Sequence[Lane]:
+        load: Load = Load.AVAILABLE,
+    ) -> Lease:
         """Renew the lease, acquire and rebalance lanes, and return all that the relay now owns."""
         await self._keep_marks()
-        lanes = await super().lease(relay, routes=routes, lease=lease, renewal=renewal, busy=busy)
+        granted = await super().lease(
+            relay, routes=routes, lease=lease, renewal=renewal, busy=busy, load=load
+        )
+        lanes = granted.lanes
         if list(lanes) != list(self._marks.leased_by(relay)):
             self._marks.record_lease(relay, lanes)
-        if self._listener is not None and isinstance(lanes, LeasedLanes):
-            self._listener.has_peers = not lanes.relays <= self._registered_relays
+        if self._listener is not None:
+            self._listener.has_peers = not granted.relays <= self._registered_relays
         if lanes and self._reader is not None:
             self._reader.open()
         # Renewals and sweeps skip locked rows, so no lock timeout would reveal a frozen process.
         if self._database.stalled_sessions.due:
             await self._database.stalled_sessions.end((self._reader or self._database).query_once)
-        return lanes
+        return granted
 
     async def _extend[T](self, extend: Callable[[Transaction], Awaitable[T]]) -> T:
         return await self._database.autocommit(extend)
@@ -469,11 +483,14 @@ class PostgresqlStore(ServerStore):
         """Return the time of the database server."""
         return from_micros(await self._database.read(lambda tx: tx.value("clock")))
 
-    async def sweep(self, lanes: Sequence[Lane], *, limit: int, orphans: bool) -> Swept:
+    async def sweep(
+        self, lanes: Sequence[Lane], *, limit: int, orphans: bool, resumed: Sequence[Lane] = ()
+    ) -> Swept:
         """Make the due rows of these lanes ready; writes nothing when nothing is due."""
         if not lanes:
             return Swept()
         try:
+            await place_overdue(self._dialect, resumed)
             return await self._sweep(lanes, limit=limit, orphans=orphans)
         except BaseException:
             for lane in lanes:
@@ -481,7 +498,6 @@ class PostgresqlStore(ServerStore):
             raise
 
     async def _sweep(self, lanes: Sequence[Lane], *, limit: int, orphans: bool) -> Swept:
-        await place_overdue(self._dialect, lanes)
         found = await self._look(lanes, orphans=orphans)
         if found.incomplete:
             # Pages of dead rows would keep the read connection busy.

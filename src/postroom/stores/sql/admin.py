@@ -11,7 +11,6 @@ from postroom.store import InboxStatus, Query, RelayStatus, Stats, consumer_of
 from postroom.store.browsing import Participants
 from postroom.store.lane import LANES
 from postroom.store.reserved_rows import worker_named_by
-from postroom.store.type_spellings import TypeSpellings
 from postroom.stores.actions import Action, audit_detail, idle_interval
 from postroom.stores.rows import (
     entry_of,
@@ -265,8 +264,10 @@ def filtered(
     if query.ids or seqs:
         hint = ""
     clauses = {condition: sql[f"where-{condition}"] for condition in conditions}
-    if isinstance(query.type, TypeSpellings):
-        types = {f"type_{number}": text for number, text in enumerate(query.type.spellings)}
+    if query.type is not None and query.other_types:
+        types = {
+            f"type_{number}": text for number, text in enumerate((query.type, *query.other_types))
+        }
         alternatives = (clauses["type"].replace(":type", f":{field}") for field in types)
         clauses["type"] = f"({' or '.join(alternatives)})"
         del values["type"]

@@ -22,8 +22,8 @@ from itertools import product
 from typing import Any, NamedTuple
 
 from postroom._internal.clock import span_micros
-from postroom.store.lane import LANES, Lane, LeasedLanes
-from postroom.stores.balancing import LaneId, Shares, share
+from postroom.store.lane import LANES, Lane, Lease, Load
+from postroom.stores.balancing import LaneId, Shares, share, stored_loads
 from postroom.stores.heartbeats import Heartbeat, classify
 from postroom.stores.rows import columns_of
 from postroom.stores.sql import pauses
@@ -43,6 +43,7 @@ class Renewal(NamedTuple):
     lease: timedelta
     renewal: timedelta
     busy: Collection[Lane]
+    load: Load
 
 
 @dataclass(slots=True)
@@ -65,7 +66,7 @@ class _Plan:
     def gone_without_lanes(self) -> frozenset[str]:
         return self.gone.difference(owner for _, owner in self.lanes.values())
 
-    def results(self) -> list[LeasedLanes]:
+    def results(self) -> list[Lease]:
         owned: dict[str | None, list[Lane]] = {request.relay: [] for request in self.requests}
         for lane_id, (epoch, owner) in self.lanes.items():
             if owner in owned:
@@ -73,18 +74,12 @@ class _Plan:
         first_lanes = ((route, *row) for (route, number), row in self.lanes.items() if number == 0)
         paused = pauses.among(first_lanes)
         return [
-            LeasedLanes(
-                owned[request.relay],
-                abandoned=shares.abandoned,
-                surplus=shares.surplus,
-                pauses=paused,
-                relays=self.live,
-            )
+            shares.lease_of(owned[request.relay], paused, self.live)
             for request, shares in zip(self.requests, self.moves, strict=True)
         ]
 
 
-async def extend(tx: Transaction, requests: Sequence[Renewal]) -> list[LeasedLanes] | None:
+async def extend(tx: Transaction, requests: Sequence[Renewal]) -> list[Lease] | None:
     """Renew without waiting for other processes; return None if `renew` has to follow."""
     if tx.single_writer:
         return await renew(tx, requests)
@@ -102,7 +97,7 @@ async def extend(tx: Transaction, requests: Sequence[Renewal]) -> list[LeasedLan
     return plan.results()
 
 
-async def renew(tx: Transaction, requests: Sequence[Renewal]) -> list[LeasedLanes]:
+async def renew(tx: Transaction, requests: Sequence[Renewal]) -> list[Lease]:
     """Renew the leases and rebalance; return the lanes of each request's relay."""
     await _lock(tx)
     await tx.change_many("renew", _heartbeat_rows(requests))
@@ -125,7 +120,7 @@ def _heartbeat_rows(requests: Sequence[Renewal]) -> list[dict[str, object]]:
     """Return one row for each relay, ordered by name to avoid deadlocks."""
     rows = {}
     for request in requests:
-        served = json.dumps({route: int(reachable) for route, reachable in request.routes.items()})
+        served = json.dumps(stored_loads(request.routes, request.load))
         lease = span_micros(request.lease)
         rows[request.relay] = {"name": request.relay, "lease": lease, "routes": served}
     return [rows[name] for name in sorted(rows)]
@@ -133,7 +128,7 @@ def _heartbeat_rows(requests: Sequence[Renewal]) -> list[dict[str, object]]:
 
 async def _plan(tx: Transaction, requests: Sequence[Renewal], relays: Sequence[Any]) -> _Plan:
     known, now = _parse_heartbeats(relays)
-    ours = {request.relay: request.routes for request in requests}
+    ours = {request.relay: stored_loads(request.routes, request.load) for request in requests}
     others = [other for other in known if other.name not in ours]
     gone: dict[timedelta, frozenset[str]] = {}
     for renewal in {request.renewal for request in requests}:

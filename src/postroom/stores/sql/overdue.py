@@ -14,7 +14,6 @@ from postroom._internal.clock import from_micros
 from postroom.message import State
 from postroom.store import Query
 from postroom.store.lane import Lane, lane_of
-from postroom.store.store_extensions import ResumedLanes
 from postroom.stores.overdue import MAX_ROWS, KeyedRow, Moves, moves_by_key
 from postroom.stores.rows import by_route
 from postroom.stores.sql import positions
@@ -25,10 +24,8 @@ _BATCH = 500
 
 
 async def place_overdue(dialect: Dialect, lanes: Sequence[Lane]) -> None:
-    """Run before a sweep, which makes the placed rows ready; it writes only if a row must move."""
-    if not isinstance(lanes, ResumedLanes):
-        return
-    for resumed in by_route(lanes.resumed).values():
+    """Run on resumed lanes, before the sweep that makes the placed rows ready."""
+    for resumed in by_route(lanes).values():
         if await dialect.read(partial(_plan, lanes=resumed)):
             await dialect.write(partial(_place, lanes=resumed))
 

@@ -544,7 +544,7 @@ where number > (select max(number) from postroom_audit) - 1000;
 coalesce(settled_at, 0);
 
 -- name: dead-seqs
--- The numbers are those of abilities/browsing.py. Masks, because pymssql mishandles a percent sign.
+-- The numbers are those of store/browsing.py. Masks, because pymssql mishandles a percent sign.
 select slot, count(*), sum(seq & 4095) from (
     select seq {divided-by} 4096 as slot, seq from {by-state} where state = 'dead'
 ) as dead group by slot;

@@ -25,7 +25,7 @@ from postroom.stores.sql.store import SqlStore
 
 
 class ServerStore(SqlStore):
-    """A store on a database server; with a subclass's `server`, it is `FollowsFailovers`."""
+    """A store on a database server, which can be replaced; a subclass adds `server`."""
 
     def on_server(self, server: str) -> Statement:
         """Return the statement that counts 1 on this server, and 0 on others."""

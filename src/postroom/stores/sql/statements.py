@@ -13,12 +13,13 @@ from postroom.store.outcome import Dead, Retry
 from postroom.store.reserved_rows import retention_key
 from postroom.store.statement import Scalar, Statement
 from postroom.store.workers import HandOver
+from postroom.stores.neutral import NeutralStore
 from postroom.stores.rows import marked_error, message_mark, micros, new_row, seen_key, storable
 
 Values = Mapping[str, Scalar]
 
 
-class SqlWriter:
+class SqlWriter(NeutralStore):
     """Implements the `Writer` contract, except for `insert`."""
 
     def _statement(self, name: str, rows: Sequence[Values]) -> Statement:

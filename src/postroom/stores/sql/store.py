@@ -15,6 +15,7 @@ from postroom.errors import SchemaMismatch, StoreError, StoreUnavailable
 from postroom.message import Entry, Message, State
 from postroom.store import (
     IDENTIFIED_AGAIN,
+    IDLE_INTERVALS,
     Activity,
     Addressed,
     AuditRecord,
@@ -27,16 +28,15 @@ from postroom.store import (
     inbox_route,
 )
 from postroom.store.browsing import Checksum, DeadRows, Participants, Place
+from postroom.store.cancellations import clear_before_replay
 from postroom.store.debouncing import QueuedRow
 from postroom.store.erasing import KeyRow, Subject, Trace
-from postroom.store.finding_work import NewRow, WaitResult
-from postroom.store.lane import Lane, Pause, lane_of
-from postroom.store.optional import Abilities
+from postroom.store.finding_work import NewRow
+from postroom.store.lane import Lane, Lease, Load, Pause, lane_of
 from postroom.store.outcome import Settled
 from postroom.store.reconciling import SentRow
 from postroom.store.reserved_rows import all_workers, bucket_key, is_consumer, retention_key
 from postroom.store.statement import Row
-from postroom.store.store_extensions import IDLE_INTERVALS
 from postroom.store.tasks import ScheduleRecord, hooks_of, skip_detail
 from postroom.store.workers import HandOver, Worker
 from postroom.stores import worker_records
@@ -91,11 +91,10 @@ class SqlStore(SqlWriter):
     - `open`, `close`, `schema` and `now`;
     - `insert` and `_statement`, which bind the statements for a caller's transaction;
     - `read` and `wait`; and `settle`, `hold` and `sweep`, which can use `stores/polling/`;
-    - `here` or `located` (see `postroom.store`), or a consumer's wrong database goes undetected;
+    - `url`, and `here` or `located`, or a consumer's wrong database goes undetected;
     - `diagnose`, so that `doctor` reports schema drift.
     """
 
-    last_wait = WaitResult.COMMIT
     _dialect: Dialect
     _migrations: Sequence[Migration]
     _how_to_free_space = "enlarge the disk"
@@ -186,15 +185,16 @@ class SqlStore(SqlWriter):
         lease: timedelta,
         renewal: timedelta,
         busy: Collection[Lane] = (),
-    ) -> Sequence[Lane]:
+        load: Load = Load.AVAILABLE,
+    ) -> Lease:
         """Renew the lease, acquire and rebalance lanes, and return all that the relay now owns.
 
         If a frozen owner's statement still locks a lane, a later call acquires it.
         """
-        request = leases.Renewal(relay, routes, lease, renewal, busy)
+        request = leases.Renewal(relay, routes, lease, renewal, busy, load)
         return await self._renewals.submit(request, self._renew_leases)
 
-    async def _renew_leases(self, requests: Sequence[leases.Renewal]) -> Sequence[Sequence[Lane]]:
+    async def _renew_leases(self, requests: Sequence[leases.Renewal]) -> Sequence[Lease]:
         relays = {request.relay for request in requests}
         results = None
         if relays <= self._registered_relays:
@@ -209,7 +209,7 @@ class SqlStore(SqlWriter):
         return set()
 
     @cached_property
-    def _renewals(self) -> GroupCommit[leases.Renewal, Sequence[Lane]]:
+    def _renewals(self) -> GroupCommit[leases.Renewal, Lease]:
         return GroupCommit()
 
     async def new_rows(
@@ -330,15 +330,11 @@ class SqlStore(SqlWriter):
         intervals = Intervals.of(since, until, step)
         return await self._dialect.read(lambda tx: history.activity(tx, intervals), admin=True)
 
-    async def inboxes(self, *, window: timedelta) -> Sequence[InboxStatus]:
-        """Return the consumers that have inbox rows, by name; fast for any table size."""
-        return await self.inboxes_at(None, window=window)
-
-    async def inboxes_at(
-        self, moment: datetime | None, *, window: timedelta
+    async def inboxes(
+        self, *, window: timedelta, at: datetime | None = None
     ) -> Sequence[InboxStatus]:
-        """Return `inboxes`, but with the `old_before` that a prune at `moment` has seen."""
-        until = _END_OF_TIME if moment is None else to_micros(moment)
+        """Return the consumers that have inbox rows, by name; fast for any table size."""
+        until = _END_OF_TIME if at is None else to_micros(at)
         read = partial(admin.inboxes, window=window, until=until, old_before=self._old_before)
         return await self._dialect.read(read, admin=True)
 
@@ -379,7 +375,7 @@ class SqlStore(SqlWriter):
         """
         action, dialect = replay_of(query), self._dialect
         if not dry_run:
-            await Abilities(cast("Store", self)).clear_before_replay(query, limit)
+            await clear_before_replay(cast("Store", self), query, limit)
         if dry_run or limit <= _REPLAY_BATCH:
             return await self._apply(action, query, limit=limit, actor=actor, dry_run=dry_run)
         find = partial(admin.matching, action=action, query=query, limit=limit)
@@ -505,7 +501,7 @@ class SqlStore(SqlWriter):
             lambda tx: admin.record(tx, action, actor, detail, count), admin=True
         )
 
-    # The methods of `Pausable`
+    # Pauses
 
     async def pause(self, route: str, *, actor: str, reason: str) -> bool:
         """Record a pause; return False if the route has one."""
@@ -529,7 +525,7 @@ class SqlStore(SqlWriter):
 
         return await self._dialect.write(change_and_record, admin=True)
 
-    # The methods of `RangeSearchable`
+    # Searches in a range
 
     async def seq_at(self, moment: datetime) -> int | None:
         """Return the seq of the first row to be sent of those put since then."""
@@ -563,7 +559,7 @@ class SqlStore(SqlWriter):
         """Return the relays and consumers, without counting rows."""
         return await self._dialect.read(admin.participants, admin=True)
 
-    # The methods of `Reconcilable`
+    # Reconciling
 
     async def sent_seqs(self, since: datetime | None) -> range:
         """Return a range with the seqs of all rows that were sent since then."""
@@ -622,7 +618,7 @@ class SqlStore(SqlWriter):
         return row
 
     async def reidentify(self, entry: Entry, message: Message) -> bool:
-        """Change a stored message's identity; see `Reidentifies`."""
+        """Change a stored message's identity."""
         row = new_row(Addressed(entry.route, message), 0)
         values = {name: row[name] for name in ("id", "type", "key", "version", "headers", "lane")}
         values |= {"seq": entry.seq, "old_id": entry.message.id, "old_lane": entry.lane}
@@ -640,7 +636,7 @@ class SqlStore(SqlWriter):
 
         return await self._dialect.write(write)
 
-    # The methods of `RunsTasks`
+    # Tasks
 
     async def schedules(self) -> Sequence[ScheduleRecord]:
         """Return the records of the periodic tasks."""
@@ -670,7 +666,7 @@ class SqlStore(SqlWriter):
         if hooks:
             await self._keep_in(tx, hooks)
 
-    # The methods of `RecordsWorkers`
+    # Workers
 
     async def may_record_workers(self) -> bool:
         """Return whether the tables exist, and the role has a worker's grants on them."""
@@ -734,7 +730,7 @@ class SqlStore(SqlWriter):
     async def _require_commits(self, tx: Transaction, settled: Sequence[Settled]) -> None:
         """A store on a server that can fail over overrides this."""
 
-    # The methods of `Erasable`
+    # Erasing
 
     async def key_rows(self, key: str, *, actor: str, dry_run: bool) -> Sequence[KeyRow]:
         """Return the key's rows, newest first."""
@@ -775,7 +771,7 @@ class SqlStore(SqlWriter):
         if names:
             await self._dialect.write(lambda tx: workers.delete(tx, names), admin=True)
 
-    # The method of `MovesConsumers`
+    # Moves
 
     def consumer_tables(self) -> ConsumerTables:
         """Return the steps of a move or a retirement."""
@@ -783,7 +779,7 @@ class SqlStore(SqlWriter):
 
         return SqlConsumerTables(self._dialect, self._keep_in, self._delete_workers)
 
-    # The methods of `Browsable`
+    # Lists
 
     async def audit_version(self) -> object:
         """Return a value that changes with every record that is added to the audit log."""

@@ -62,6 +62,7 @@ class SqliteStore(SqlStore):
     """
 
     name = "sqlite"
+    path: Path
     _dialect: SqliteDialect
     _how_to_free_space = (
         "enlarge the disk, or move other files off it, but never the -wal file; then prune "
@@ -220,7 +221,9 @@ class SqliteStore(SqlStore):
         """Return the time of the store's clock, by default this machine's."""
         return self._clock.now()
 
-    async def sweep(self, lanes: Sequence[Lane], *, limit: int, orphans: bool) -> Swept:
+    async def sweep(
+        self, lanes: Sequence[Lane], *, limit: int, orphans: bool, resumed: Sequence[Lane] = ()
+    ) -> Swept:
         """Make the due rows of these lanes ready; writes nothing when nothing is due."""
 
         def sweep(session: Session) -> Swept:
@@ -233,7 +236,7 @@ class SqliteStore(SqlStore):
                 swept = run(session, lambda tx: sweeping.sweep(tx, current, found, limit=limit))
             return replace(swept, next_due=run(session, partial(look, orphans=False)).next_due)
 
-        await place_overdue(self._dialect, lanes)
+        await place_overdue(self._dialect, resumed)
         return await self._file.run(sweep)
 
     async def wait(self, timeout: timedelta) -> None:
@@ -244,7 +247,7 @@ class SqliteStore(SqlStore):
         """
         await self._file.changed(lambda: self._clock.sleep(timeout.total_seconds()))
 
-    # The methods of `RecordsWorkers` that must work while a handler holds the write lock
+    # The workers' records, which must work while a handler holds the write lock
 
     async def record_worker(self, worker: Worker, *, forget: Collection[str]) -> Mapping[str, str]:
         """Write a heartbeat and delete the named workers; return who has cancelled its attempts."""

@@ -12,7 +12,7 @@ import pytest_asyncio
 from postroom._internal.clock import Clock
 from postroom.message import Entry, Message, State
 from postroom.store import Addressed, Query, Store
-from postroom.store.lane import Lane
+from postroom.store.lane import Lane, Lease, Load
 from postroom.store.outcome import Dead, Retry, Sent, Settled
 from postroom.store.statement import Statement
 from postroom.testing.clock import ManualClock
@@ -116,8 +116,24 @@ class Stage:
         busy: Collection[Lane] = (),
     ) -> Sequence[Lane]:
         """Renew the lease with the default durations, and return the owned lanes."""
+        return (await self.renew(relay, routes=routes, busy=busy)).lanes
+
+    async def renew(
+        self,
+        relay: str = "relay-1",
+        *,
+        routes: Mapping[str, bool] | None = None,
+        busy: Collection[Lane] = (),
+        load: Load = Load.AVAILABLE,
+    ) -> Lease:
+        """Like `lease`, but return the whole result."""
         return await self.store.lease(
-            relay, routes=routes or {"default": True}, lease=LEASE, renewal=RENEWAL, busy=busy
+            relay,
+            routes=routes or {"default": True},
+            lease=LEASE,
+            renewal=RENEWAL,
+            busy=busy,
+            load=load,
         )
 
     async def settled_shares(self, *relays: str) -> dict[str, Sequence[Lane]]:

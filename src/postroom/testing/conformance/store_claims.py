@@ -1,11 +1,8 @@
-"""Test the optional protocol `UniqueClaims`."""
+"""Test the claims of unique puts."""
 
 import asyncio
 
-import pytest
-
 from postroom.connections.sqlstates import UNIQUE_VIOLATION, sqlstate
-from postroom.store import UniqueClaims, driver_of
 from postroom.testing.conformance.stage import SECOND, Stage, StoreHooks, message, sent
 
 _FIRST, _SECOND = bytes(32), b"\xff" * 32
@@ -15,7 +12,7 @@ class ClaimingTests(StoreHooks):
     """`claim` and `unclaim`."""
 
     async def test_a_claim_holds_for_its_own_window(self, stage: Stage) -> None:
-        store = _claiming(stage)
+        store = stage.store
 
         assert await stage.run(store.claim(_FIRST, 2 * SECOND)) == 1
         assert await stage.run(store.claim(_SECOND, SECOND)) == 1
@@ -26,7 +23,7 @@ class ClaimingTests(StoreHooks):
         assert await stage.run(store.claim(_FIRST, SECOND)) == 0
 
     async def test_a_rollback_or_an_unclaim_frees_the_value(self, stage: Stage) -> None:
-        store = _claiming(stage)
+        store = stage.store
 
         async with stage.rolled_back() as run:
             assert await run(store.claim(_FIRST, SECOND)) == 1
@@ -38,7 +35,7 @@ class ClaimingTests(StoreHooks):
         assert await stage.run(store.claim(_FIRST, SECOND)) == 1
 
     async def test_a_claim_outlasts_its_message(self, stage: Stage) -> None:
-        store = _claiming(stage)
+        store = stage.store
         async with stage.hooks.transaction(stage.store) as run:
             await run(store.claim(_FIRST, SECOND))
             await run(stage.insert(message("a")))
@@ -50,7 +47,7 @@ class ClaimingTests(StoreHooks):
         assert await stage.run(store.claim(_FIRST, SECOND)) == 0
 
     async def test_a_prune_keeps_unexpired_claims(self, stage: Stage) -> None:
-        store = _claiming(stage)
+        store = stage.store
         await stage.run(store.claim(_FIRST, SECOND))
         await stage.run(store.claim(_SECOND, 2 * SECOND))
         stage.clock.advance(SECOND)
@@ -65,7 +62,7 @@ class ClaimingTests(StoreHooks):
         assert await stage.run(store.claim(_SECOND, SECOND)) == 0
 
     async def test_one_of_concurrent_transactions_renews_a_claim(self, stage: Stage) -> None:
-        store = _claiming(stage)
+        store = stage.store
         await stage.run(store.claim(_FIRST, SECOND))
         stage.clock.advance(SECOND)
 
@@ -73,16 +70,10 @@ class ClaimingTests(StoreHooks):
             try:
                 return await stage.run(store.claim(_FIRST, SECOND))
             except Exception as error:
-                if driver_of(store) == "postgresql" and sqlstate(error) == UNIQUE_VIOLATION:
+                if store.name == "postgresql" and sqlstate(error) == UNIQUE_VIOLATION:
                     return 0
                 raise
 
         counts = await asyncio.gather(renew(), renew(), renew())
 
         assert sorted(counts) == [0, 0, 1]
-
-
-def _claiming(stage: Stage) -> UniqueClaims:
-    if not isinstance(stage.store, UniqueClaims):
-        pytest.skip("the store does not support unique puts")
-    return stage.store

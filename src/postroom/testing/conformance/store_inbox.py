@@ -6,9 +6,9 @@ from functools import partial
 import pytest
 
 from postroom.message import State
-from postroom.store import HandlerChecks, Kept, Query, TokenBuckets, inbox_route
+from postroom.store import Kept, Query, inbox_route
 from postroom.store.outcome import Dead, Retry
-from postroom.store.reconciling import Reconcilable, SentRow
+from postroom.store.reconciling import SentRow
 from postroom.testing.conformance.stage import ALL, SECOND, Stage, StoreHooks, message, sent
 
 STORED = {
@@ -40,8 +40,7 @@ class InboxTests(StoreHooks):
         assert await stage.mark("shipping", "ready 2") == 1
 
     async def test_unblocked_agrees_with_mark_and_writes_no_inbox_row(self, stage: Stage) -> None:
-        if not isinstance(store := stage.store, HandlerChecks):
-            pytest.skip("the store lacks the optional protocol HandlerChecks")
+        store = stage.store
         kept = [Kept("shipping", message(key, key), outcome) for key, outcome in STORED.items()]
         await stage.run(stage.store.keep(kept))
 
@@ -52,8 +51,7 @@ class InboxTests(StoreHooks):
         assert not (await stage.store.stats()).inbox
 
     async def test_a_lane_is_owned_only_with_its_current_epoch(self, stage: Stage) -> None:
-        if not isinstance(store := stage.store, HandlerChecks):
-            pytest.skip("the store lacks the optional protocol HandlerChecks")
+        store = stage.store
         (old, *_) = await stage.lease()
         assert await stage.run(store.owned(old)) == 1
 
@@ -64,8 +62,7 @@ class InboxTests(StoreHooks):
         assert [await stage.run(store.owned(lane)) for lane in (old, new)] == [0, 1]
 
     async def test_sent_rows_are_read_in_pages(self, stage: Stage) -> None:
-        if not isinstance(store := stage.store, Reconcilable):
-            pytest.skip("the store does not support reconcile")
+        store = stage.store
         lanes = await stage.lease()
         await stage.put(message("1", "k"), message("ü'2"))
         await stage.send_all(lanes)
@@ -78,8 +75,7 @@ class InboxTests(StoreHooks):
         assert list(await store.sent_rows(second.seq, limit=9)) == [second]
 
     async def test_only_messages_without_a_record_are_redelivered(self, stage: Stage) -> None:
-        if not isinstance(store := stage.store, Reconcilable):
-            pytest.skip("the store does not support reconcile")
+        store = stage.store
         ids = ["handled", "stored", "z", "ü'"]
         messages = [message(message_id, "k") for message_id in ids]
         await stage.mark("shipping", "handled")
@@ -96,8 +92,7 @@ class InboxTests(StoreHooks):
         assert not await store.audit_after(number, limit=9)
 
     async def test_no_token_is_reserved_twice(self, stage: Stage) -> None:
-        if not isinstance(store := stage.store, TokenBuckets):
-            pytest.skip("the store lacks the optional protocol TokenBuckets")
+        store = stage.store
         take = partial(store.take_tokens, interval=SECOND / 2, burst=1, wanted=9)
 
         reserved = await asyncio.gather(*(take("mail") for _ in range(4)))

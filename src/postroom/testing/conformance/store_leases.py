@@ -4,9 +4,7 @@ from collections import Counter
 from collections.abc import Iterable, Sequence
 from datetime import timedelta
 
-import pytest
-
-from postroom.store.lane import LANES, Lane, LeasedLanes
+from postroom.store.lane import LANES, Lane, Load
 from postroom.testing.conformance.stage import LEASE, RENEWAL, SECOND, Stage, StoreHooks
 
 ROUTES = {"default": True}
@@ -76,26 +74,29 @@ class LeasingTests(StoreHooks):
         assert len(last) == 32
 
     async def test_a_renewal_reports_surplus_and_abandoned_lanes(self, stage: Stage) -> None:
-        async def renew(relay: str, busy: Sequence[Lane] = ()) -> LeasedLanes:
-            lanes = await stage.store.lease(
-                relay, routes=ROUTES, lease=LEASE, renewal=RENEWAL, busy=busy
-            )
-            if not isinstance(lanes, LeasedLanes):
-                pytest.skip("LeasedLanes is optional, and this store returns a plain list")
-            return lanes
-
-        first = await renew("a")
-        await renew("b")
-        kept = await renew("a", first[:40])
-        handed_over = await renew("b")
+        first = await stage.renew("a")
+        await stage.renew("b")
+        kept = await stage.renew("a", busy=first.lanes[:40])
+        handed_over = await stage.renew("b")
         stage.clock.advance(LEASE + SECOND)
-        await renew("b")
+        await stage.renew("b")
         stage.clock.advance(RENEWAL + SECOND)
-        taken_over = await renew("b")
+        taken_over = await stage.renew("b")
 
         assert (first.surplus, kept.surplus) == (0, 8)
         assert first.abandoned == handed_over.abandoned == set()
-        assert numbers(taken_over.abandoned) == numbers(kept)
+        assert numbers(taken_over.abandoned) == numbers(kept.lanes)
+
+    async def test_a_stalled_process_gives_its_lanes_to_one_with_room(self, stage: Stage) -> None:
+        await stage.settled_shares("a", "b")
+
+        await stage.renew("b", load=Load.BUSY)
+        beside_busy = await stage.renew("a", load=Load.STALLED)
+        await stage.renew("b")
+        beside_available = await stage.renew("a", load=Load.STALLED)
+
+        assert (len(beside_busy.lanes), len(beside_available.lanes)) == (LANES // 2, 0)
+        assert len(await stage.lease("b")) == LANES
 
     async def test_who_cannot_reach_the_broker_gives_to_who_can(self, stage: Stage) -> None:
         lanes = await stage.lease("a")

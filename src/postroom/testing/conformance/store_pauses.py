@@ -1,11 +1,8 @@
-"""Test the optional protocol `Pausable`."""
+"""Test the operators' pauses."""
 
 import asyncio
 
-import pytest
-
-from postroom.store import MAX_PAUSE_REASON, Pausable, Pause
-from postroom.store.lane import LeasedLanes
+from postroom.store import MAX_PAUSE_REASON, Pause
 from postroom.testing.conformance.stage import SECOND, Stage, StoreHooks
 
 
@@ -13,7 +10,7 @@ class PausingTests(StoreHooks):
     """`pause`, `resume` and `pauses`."""
 
     async def test_a_pause_reaches_every_renewal_until_it_is_removed(self, stage: Stage) -> None:
-        store = _pausable(stage)
+        store = stage.store
         pause = Pause(route="default", since=stage.clock.now(), actor="ann", reason="upgrade")
 
         assert await store.pause("default", actor="ann", reason="upgrade")
@@ -21,16 +18,14 @@ class PausingTests(StoreHooks):
         assert not await store.pause("default", actor="bob", reason="")
         await stage.lease("ann")
         await stage.store.leave("ann")
-        during = await stage.lease()
+        during = await stage.renew()
         assert list(await store.pauses()) == [pause]
         assert await store.resume("default", actor="bob", reason="")
         assert not await store.resume("default", actor="bob", reason="")
-        after = await stage.lease()
+        after = await stage.renew()
 
-        assert isinstance(during, LeasedLanes)
-        assert isinstance(after, LeasedLanes)
         assert (during.pauses, after.pauses) == ((pause,), ())
-        assert during == after
+        assert during.lanes == after.lanes
         resumed, paused = await stage.store.audit(limit=9)
         assert (resumed.action, resumed.actor) == ("resume", "bob")
         assert (paused.action, paused.actor) == ("pause", "ann")
@@ -38,7 +33,7 @@ class PausingTests(StoreHooks):
         assert await store.pause("default", actor="ann", reason="")
 
     async def test_one_of_concurrent_pauses_with_the_longest_texts_wins(self, stage: Stage) -> None:
-        store, route, reason = _pausable(stage), "r" * 255, "é" * (MAX_PAUSE_REASON // 2)
+        store, route, reason = stage.store, "r" * 255, "é" * (MAX_PAUSE_REASON // 2)
 
         changed = await asyncio.gather(
             *(store.pause(route, actor="€" * 200, reason=reason) for _ in range(2))
@@ -46,9 +41,3 @@ class PausingTests(StoreHooks):
 
         assert sorted(changed) == [False, True]
         assert [(pause.route, pause.reason) for pause in await store.pauses()] == [(route, reason)]
-
-
-def _pausable(stage: Stage) -> Pausable:
-    if not isinstance(stage.store, Pausable):
-        pytest.skip("the store keeps no pauses")
-    return stage.store

@@ -4,15 +4,11 @@ from collections.abc import Mapping
 from dataclasses import replace
 from datetime import datetime
 
-import pytest
-
 from postroom.desk.desk import Desk
 from postroom.message import State
-from postroom.store import Kept, Query, Retaining, inbox_route
-from postroom.store.archiving import Archivable
+from postroom.store import Kept, Query, inbox_route
 from postroom.store.outcome import Dead, Retry
 from postroom.store.reserved_rows import prune_sentence
-from postroom.store.store_extensions import Positioned, VersionAges
 from postroom.testing.conformance.stage import SECOND, Stage, StoreHooks, message
 from postroom.testing.conformance.store_admin import one_of_each
 
@@ -119,8 +115,6 @@ class PruningTests(StoreHooks):
 
     async def test_versions_and_starts_follow_their_consumers_cutoff(self, stage: Stage) -> None:
         store = stage.store
-        if not isinstance(stage.store, Retaining):
-            pytest.skip("the store lacks the optional protocol Retaining")
 
         async def write(consumer: str) -> int:
             count = 0
@@ -141,8 +135,7 @@ class PruningTests(StoreHooks):
         assert [await write(consumer) for consumer in consumers] == [0, 2, 24]
 
     async def test_an_archived_row_is_deleted_and_comes_back_whole(self, stage: Stage) -> None:
-        if not isinstance(store := stage.store, Archivable):
-            pytest.skip("the store does not support archives")
+        store = stage.store
         lanes, later = await stage.lease(), stage.clock.now() + 9 * SECOND
         full = replace(message("ü'", "k"), payload=b"\xff\0", headers={"a": "b"}, expires_at=later)
         await stage.put(full, replace(message("bare"), payload=b""), message("not archived"))
@@ -161,8 +154,7 @@ class PruningTests(StoreHooks):
         assert [(row.message, row.created_at, row.replayed) for row in ready] == expected
 
     async def test_a_replayed_row_keeps_its_position_until_it_is_pruned(self, stage: Stage) -> None:
-        if not isinstance(store := stage.store, Positioned):
-            pytest.skip("optional for third-party drivers: the positions of replayed rows")
+        store = stage.store
         lanes, sent = await stage.lease(), Query(states=[State.SENT])
         await stage.put(*(message(name, "k") for name in "abc"))
         original = [row.seq for row in await store.ordered_rows(Query(key="k"), limit=9)]
@@ -181,8 +173,7 @@ class PruningTests(StoreHooks):
         assert await store.first_seqs(seqs) == {}
 
     async def test_the_longer_of_two_retentions_applies(self, stage: Stage) -> None:
-        if not isinstance(store := stage.store, Retaining):
-            pytest.skip("the store lacks the optional protocol Retaining")
+        store = stage.store
         for consumer, seconds in (("long", 200), ("short", 200), ("short", 1)):
             await stage.run(store.retain(consumer, seconds * SECOND))
         await prune(stage, None, stage.clock.now() + SECOND)
@@ -195,8 +186,7 @@ class PruningTests(StoreHooks):
         assert await store.retention_of("unrecorded") is None
 
     async def test_versions_are_pruned_without_inbox_rows(self, stage: Stage) -> None:
-        if not isinstance(store := stage.store, VersionAges):
-            pytest.skip("optional for third-party drivers: the ages of key versions")
+        store = stage.store
         async with stage.hooks.transaction(store) as run:
             await run(store.start("mail", "1", 1, most=1))
             for key in range(102):

@@ -6,16 +6,7 @@ from datetime import timedelta
 import pytest
 
 from postroom.message import State
-from postroom.store import (
-    KEPT_FAILURES,
-    ActivityReader,
-    Failure,
-    FailureLog,
-    InboxLookup,
-    Query,
-    Searchable,
-    StartLookup,
-)
+from postroom.store import KEPT_FAILURES, Failure, Query
 from postroom.testing.conformance.stage import (
     ALL,
     SECOND,
@@ -33,8 +24,7 @@ class SearchingTests(StoreHooks):
 
     async def test_search_lists_every_state_newest_first(self, stage: Stage) -> None:
         """It returns what `find` does, in reverse, and continues below a seq."""
-        if not isinstance(store := stage.store, Searchable):
-            pytest.skip("the store lacks the optional protocol Searchable")
+        store = stage.store
         await stage.put(*(message(name, "k") for name in "abcd"), message("other", "K"))
         lanes = await stage.lease()
         a, b, c, d, other = sorted(await stage.read(lanes), key=lambda one: one.seq)
@@ -62,8 +52,7 @@ class SearchingTests(StoreHooks):
 
     async def test_search_keeps_rows_that_have_the_header_text(self, stage: Stage) -> None:
         """The hint must not lose sent or unsent rows."""
-        if not isinstance(store := stage.store, Searchable):
-            pytest.skip("the store lacks the optional protocol Searchable")
+        store = stage.store
         await stage.put(replace(message("a"), headers={"cause": "ü order_7"}), message("b"))
         await stage.send_all(await stage.lease())
         await stage.put(replace(message("c"), headers={"cause": "order_7"}))
@@ -73,8 +62,7 @@ class SearchingTests(StoreHooks):
             assert {one.message.id for one in found} >= {"a", "c"}
 
     async def test_started_finds_a_committed_start(self, stage: Stage) -> None:
-        if not isinstance(store := stage.store, StartLookup):
-            pytest.skip("the store lacks the optional protocol StartLookup")
+        store = stage.store
         await stage.run(stage.store.start("billing", "a", 0, most=1))
 
         assert await store.started("billing", "a")
@@ -83,8 +71,7 @@ class SearchingTests(StoreHooks):
 
     async def test_handled_names_the_consumers_of_one_id(self, stage: Stage) -> None:
         """Ids that differ only after many characters are told apart."""
-        if not isinstance(store := stage.store, InboxLookup):
-            pytest.skip("the store lacks the optional protocol InboxLookup")
+        store = stage.store
         one, other = "x" * 300 + "1", "x" * 300 + "2"
         for consumer, message_id in (("audit", one), ("billing", other), ("mail", one)):
             await stage.mark(consumer, message_id)
@@ -97,8 +84,7 @@ class SearchingTests(StoreHooks):
 
     async def test_failures_are_capped_for_each_message_and_route(self, stage: Stage) -> None:
         """The oldest are deleted, and other routes and messages keep theirs."""
-        if not isinstance(store := stage.store, FailureLog):
-            pytest.skip("the store lacks the optional protocol FailureLog")
+        store = stage.store
         first = Failure(
             message_id="a", route="default", at=stage.clock.now(), outcome="dead", error="é"
         )
@@ -116,8 +102,7 @@ class SearchingTests(StoreHooks):
 
     async def test_failures_are_pruned_with_sent_messages(self, stage: Stage) -> None:
         """They do not count as pruned rows, and a dry run keeps them."""
-        if not isinstance(store := stage.store, FailureLog):
-            pytest.skip("the store lacks the optional protocol FailureLog")
+        store = stage.store
         now = stage.clock.now()
         new = Failure(message_id="a", route="default", at=now, outcome="dropped", error="")
         old = [replace(new, at=now - timedelta(days=days)) for days in (3, 2, 1)]
@@ -131,8 +116,7 @@ class SearchingTests(StoreHooks):
 
     async def test_activity_counts_each_interval(self, stage: Stage) -> None:
         """An interval includes its start; a consumer's handled rows do not count as sent."""
-        if not isinstance(store := stage.store, ActivityReader):
-            pytest.skip("the store lacks the optional protocol ActivityReader")
+        store = stage.store
         start = stage.clock.now().replace(microsecond=0) + 2 * SECOND
         for number, second in enumerate((-1, 0, 4, 10, 12)):
             now = start + second * SECOND
@@ -143,17 +127,15 @@ class SearchingTests(StoreHooks):
             await stage.send_all(await stage.lease(routes={"default": True, "inbox:mail": True}))
             for consumer in ("billing", "shipping"):
                 await stage.mark(consumer, name)
-            if isinstance(store, FailureLog):
-                failure = Failure(message_id=name, route="r", at=now, outcome="retry", error="")
-                await store.record_failures([failure] * 3)
-        failed = 3 if isinstance(store, FailureLog) else 0
+            failure = Failure(message_id=name, route="r", at=now, outcome="retry", error="")
+            await store.record_failures([failure] * 3)
 
         found = await store.activity(since=start, until=start + 12 * SECOND, step=5 * SECOND)
 
         assert [(one.at, one.sent, one.handled, one.failed) for one in found] == [
-            (start, 2, 4, 2 * failed),
+            (start, 2, 4, 6),
             (start + 5 * SECOND, 0, 0, 0),
-            (start + 10 * SECOND, 1, 2, failed),
+            (start + 10 * SECOND, 1, 2, 3),
         ]
         assert not await store.activity(since=start, until=start, step=SECOND)
         with pytest.raises(ValueError, match="step"):

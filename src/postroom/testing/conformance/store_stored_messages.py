@@ -8,7 +8,7 @@ from functools import partial
 import pytest
 
 from postroom.message import Message, State
-from postroom.store import Kept, Query, Reidentifies, inbox_route
+from postroom.store import Kept, Query, inbox_route
 from postroom.store.lane import Lane, lane_of
 from postroom.store.outcome import Dead, Retry, Settled
 from postroom.testing.conformance.stage import (
@@ -42,8 +42,6 @@ class StoredMessageTests(StoreHooks):
 
     async def test_a_row_that_is_identified_again_keeps_its_place(self, stage: Stage) -> None:
         store = stage.store
-        if not isinstance(store, Reidentifies):
-            pytest.skip("the store cannot change a row's identity")
         await keep(stage, message("placeholder"), message("later", "é'k"))
         await keep(stage, message("dead"), outcome=DEAD)
         lanes = await lanes_of(stage)

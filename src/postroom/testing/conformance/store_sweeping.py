@@ -3,7 +3,8 @@
 from datetime import timedelta
 
 from postroom.message import State
-from postroom.store import Query, Swept
+from postroom.store import Kept, Query, Swept, inbox_route
+from postroom.store.outcome import Dead
 from postroom.testing.conformance.stage import (
     SECOND,
     Stage,
@@ -240,6 +241,34 @@ class SweepingTests(StoreHooks):
         await stage.settle(lanes, sent(head))
 
         assert await stage.store.sweep(lanes, limit=10, orphans=True) == Swept()
+
+    async def test_only_dead_rows_that_took_effect_are_deleted(self, stage: Stage) -> None:
+        dead = Dead(error="given up", blocks=False)
+        kept = [Kept("shipping", message(str(n)), dead) for n in range(600)]
+        await stage.run(stage.store.keep([*kept, Kept("billing", message("599"), dead)]))
+        await stage.mark("shipping", "0")
+        await stage.mark("shipping", "599")
+        await stage.mark("billing", "1")
+        lanes = await stage.lease(
+            routes={inbox_route("shipping"): True, inbox_route("billing"): True}
+        )
+
+        for _page in range(2):
+            await stage.store.sweep(lanes, limit=10, orphans=True)
+
+        assert await stage.ids() == [str(n) for n in range(1, 600)]
+        assert (await stage.row("599")).route == inbox_route("billing")
+
+    async def test_an_overdue_message_of_a_resumed_lane_keeps_its_turn(self, stage: Stage) -> None:
+        lanes = await stage.lease()
+        await stage.put(message("overdue", "k", deliver_at=stage.clock.now() + SECOND))
+        stage.clock.advance(3600)
+        await stage.put(message("later", "k"))
+
+        await stage.store.sweep(lanes, limit=9, orphans=True, resumed=lanes)
+        await sweep_fully(stage)
+
+        assert await stage.send_all(lanes) == ["overdue", "later"]
 
 
 async def sweep_fully(stage: Stage) -> None:

@@ -1,14 +1,12 @@
-"""Test the optional protocol `RecordsWorkers`."""
+"""Test the records of workers, and the rows that they hand over."""
 
 from dataclasses import replace
 from datetime import timedelta
 from functools import partial
 
-import pytest
-
 from postroom.message import State
 from postroom.store import Kept, Query, inbox_route
-from postroom.store.erasing import Erasable, Subject
+from postroom.store.erasing import Subject
 from postroom.store.lane import Lane
 from postroom.store.outcome import Settled
 from postroom.store.tasks import DeadWithHook
@@ -16,7 +14,6 @@ from postroom.store.workers import (
     FinishedAttempt,
     HandlerStats,
     HandOver,
-    RecordsWorkers,
     RunningAttempt,
     Worker,
     fingerprint,
@@ -41,7 +38,7 @@ class WorkerTests(StoreHooks):
     async def test_a_heartbeat_is_read_in_the_stores_time_until_it_expires(
         self, stage: Stage
     ) -> None:
-        store = _recording(stage)
+        store = stage.store
         skewed = _worker(stage, "a'\0é")
         stage.clock.advance(timedelta(hours=1))
         expected = _worker(stage, "a'\0é")
@@ -58,9 +55,7 @@ class WorkerTests(StoreHooks):
     async def test_erasing_a_key_deletes_a_lost_worker_that_was_running_it(
         self, stage: Stage
     ) -> None:
-        store = _recording(stage)
-        if not isinstance(store, Erasable):
-            pytest.skip("the store cannot erase")
+        store = stage.store
         erase = partial(store.erase_traces, only_by_id=False, actor="bob", dry_run=False)
         await store.record_worker(_worker(stage, "a"), forget=())
         stage.clock.advance(LEASE + SECOND)
@@ -70,7 +65,7 @@ class WorkerTests(StoreHooks):
         assert list(await store.workers()) == []
 
     async def test_a_request_to_cancel_lasts_as_long_as_its_attempt(self, stage: Stage) -> None:
-        store = _recording(stage)
+        store = stage.store
         await store.record_worker(_worker(stage, "a"), forget=())
         await store.request_cancel("w1", "a", actor="Zoë")
         await store.request_cancel("w1", "a", actor="Zoë")
@@ -83,7 +78,7 @@ class WorkerTests(StoreHooks):
         assert await store.record_worker(_worker(stage, "a"), forget=()) == {}
 
     async def test_a_row_that_is_handed_over_blocks_only_its_key(self, stage: Stage) -> None:
-        store = _recording(stage)
+        store = stage.store
         row, lanes = await _hand_over(stage)
 
         assert running_in(await stage.row("long")) == "w1"
@@ -97,7 +92,7 @@ class WorkerTests(StoreHooks):
         assert await stage.ids() == ["next", "other"]
 
     async def test_a_worker_that_stops_extending_a_row_is_fenced_off(self, stage: Stage) -> None:
-        store = _recording(stage)
+        store = stage.store
         row, lanes = await _hand_over(stage)
 
         stage.clock.advance(LEASE - SECOND)
@@ -114,7 +109,7 @@ class WorkerTests(StoreHooks):
         assert await stage.state("long") is State.READY
 
     async def test_a_retry_of_a_row_that_was_handed_over_counts_once(self, stage: Stage) -> None:
-        store = _recording(stage)
+        store = stage.store
         row, _ = await _hand_over(stage)
 
         assert await store.settle_handed_over(row, retry(row.entry), keep=False)
@@ -125,7 +120,7 @@ class WorkerTests(StoreHooks):
         assert (entry.error, entry.due_at) == ("refused", stage.clock.now() + SECOND)
 
     async def test_a_row_that_was_handed_over_dies_with_its_hook(self, stage: Stage) -> None:
-        store = _recording(stage)
+        store = stage.store
         row, _ = await _hand_over(stage)
         dead = DeadWithHook("given up", blocks=False, hook=Kept("billing", message("hook")))
 
@@ -138,7 +133,7 @@ class WorkerTests(StoreHooks):
     async def test_a_row_that_was_handed_over_is_kept_as_sent(self, stage: Stage) -> None:
         row, _ = await _hand_over(stage)
 
-        assert await _recording(stage).settle_handed_over(row, sent(row.entry), keep=True)
+        assert await stage.store.settle_handed_over(row, sent(row.entry), keep=True)
 
         entry = await stage.row("long")
         assert (entry.state, entry.blocks, entry.error) == (State.SENT, False, None)
@@ -151,7 +146,7 @@ async def _hand_over(stage: Stage) -> tuple[HandOver, list[Lane]]:
     entry = await stage.row("long")
     (lane,) = (lane for lane in lanes if lane.number == entry.lane)
     row = HandOver(entry, "w1", lane)
-    assert await _recording(stage).hand_over([row], lease=LEASE) == {entry.seq}
+    assert await stage.store.hand_over([row], lease=LEASE) == {entry.seq}
     await stage.store.leave("w1")
     return HandOver(entry, "w1"), list(await stage.lease("w2", routes={_ROUTE: True}))
 
@@ -182,9 +177,3 @@ def _worker(stage: Stage, *running: str) -> Worker:
         ),
         finished=(finished,),
     )
-
-
-def _recording(stage: Stage) -> RecordsWorkers:
-    if not isinstance(stage.store, RecordsWorkers):
-        pytest.skip("the store records no workers")
-    return stage.store

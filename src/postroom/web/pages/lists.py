@@ -8,8 +8,7 @@ from starlette.responses import Response
 from postroom.errors import InvalidOperation, MessageNotFound, OperationError
 from postroom.message import State, made_at
 from postroom.operations import Search
-from postroom.store import AuditRecord
-from postroom.store.store_extensions import POSITIONS_KEPT
+from postroom.store import POSITIONS_KEPT, AuditRecord
 from postroom.web.context import PAGE_SIZE, Context
 from postroom.web.errors import page_error
 from postroom.web.targets import Target

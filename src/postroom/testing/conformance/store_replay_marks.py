@@ -1,16 +1,19 @@
 """A replay of a sent row is marked until the row is sent again."""
 
-from postroom.message import REPLAY, State
+from collections.abc import Sequence
+
+from postroom.message import REPLAY, Message, State
 from postroom.relay.publisher import BrokerCarrier
 from postroom.route import Route
 from postroom.store import Kept, Query, inbox_route
-from postroom.testing.conformance.stage import SECOND, StoreHooks, dead, message, retry, sent
+from postroom.store.lane import Lane
+from postroom.testing.conformance.stage import SECOND, Stage, StoreHooks, dead, message, retry, sent
 from postroom.testing.scripted import ScriptedBroker
 
 SENT = Query(states=[State.SENT])
 
 
-async def header(stage, lanes):
+async def header(stage: Stage, lanes: Sequence[Lane]) -> str | None:
     """Publish the only ready row without settling it; return its replay header."""
     broker = ScriptedBroker(clock=stage.clock)
     by_number = {lane.number: lane for lane in lanes}
@@ -19,7 +22,7 @@ async def header(stage, lanes):
     return arrived.headers.get(REPLAY)
 
 
-async def replayed(stage, *messages):
+async def replayed(stage: Stage, *messages: Message) -> Sequence[Lane]:
     """Put, send and replay the messages; return the lanes."""
     await stage.put(*messages)
     lanes = await stage.lease()
@@ -28,14 +31,15 @@ async def replayed(stage, *messages):
     return lanes
 
 
-async def marks(stage):
+async def marks(stage: Stage) -> list[tuple[State, bool, str | None]]:
+    """Return the state, mark and error of each row."""
     return [(row.state, row.replayed, row.error) for row in await stage.rows()]
 
 
 class ReplayMarkTests(StoreHooks):
-    """Outside the conformance suite, because it is optional for third-party stores."""
+    """`Entry.replayed`."""
 
-    async def test_each_replay_has_its_own_header_value(self, stage):
+    async def test_each_replay_has_its_own_header_value(self, stage: Stage) -> None:
         await stage.put(message("a"))
         lanes = await stage.lease()
         assert await header(stage, lanes) is None
@@ -52,7 +56,7 @@ class ReplayMarkTests(StoreHooks):
 
         assert len(values) == 2
 
-    async def test_the_replay_mark_survives_a_refusal_and_a_hold(self, stage):
+    async def test_the_replay_mark_survives_a_refusal_and_a_hold(self, stage: Stage) -> None:
         lanes = await replayed(stage, message("a", "k"), message("b", "k"))
         head, behind = await stage.read(lanes)
 
@@ -69,7 +73,7 @@ class ReplayMarkTests(StoreHooks):
         await stage.settle(lanes, sent(*await stage.read(lanes)))
         assert await header(stage, lanes) == str(behind.seq)
 
-    async def test_the_replay_mark_survives_further_replays(self, stage):
+    async def test_the_replay_mark_survives_further_replays(self, stage: Stage) -> None:
         lanes = await replayed(stage, message("a", "k"), message("b", "l"), message("c", "m"))
         await stage.put(message("never-sent", "n"))
         rows = {row.message.id: row for row in await stage.read(lanes)}
@@ -86,7 +90,7 @@ class ReplayMarkTests(StoreHooks):
 
         assert await marks(stage) == [*[(State.READY, True, None)] * 3, (State.READY, False, None)]
 
-    async def test_a_stored_message_gets_no_replay_mark(self, stage):
+    async def test_a_stored_message_gets_no_replay_mark(self, stage: Stage) -> None:
         await stage.run(stage.store.keep([Kept("billing", message("a"), None)]))
         await stage.send_all(await stage.lease(routes={inbox_route("billing"): True}))
 
