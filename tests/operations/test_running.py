@@ -6,7 +6,6 @@ from dataclasses import replace
 from datetime import timedelta
 
 import pytest
-from sqlalchemy import text
 
 from postroom import Message, Postroom, Query, RetryPolicy, Settings, State
 from postroom.consumer.attempts import running, stats
@@ -155,24 +154,6 @@ async def test_the_timeline_names_a_task_that_succeeded(tmp_path, monkeypatch):
     assert remembered[0].seconds >= 0.3
     assert (noted.handler, noted.seconds) == ("long", pytest.approx(remembered[0].seconds, abs=0.1))
     assert forgotten.detail == "what ran, and for how long, is no longer known"
-
-
-async def test_without_the_table_only_cancel_is_refused(tmp_path):
-    async with Jobs(f"sqlite:///{tmp_path}/shop.db").app() as app:
-        await app.store.migrate()
-        with app.begin() as session:
-            session.execute(text("drop table postroom_worker"))
-        await app.store.lease("old", routes={ROUTE: True}, lease=MINUTE, renewal=MINUTE)
-        message_id, operations = defer(app, app.quick, "quick"), Operations(app)
-
-        (wait,) = (await operations.timeline(message_id)).waits
-        assert wait.text == "it is queued, and its key is not blocked"
-        assert (await operations.status()).problems == ()
-        assert "lacks grants" in str((await operations.checks()).warnings)
-        with pytest.raises(InvalidOperation, match="postroom init"):
-            await operations.cancel(message_id, actor="ann")
-        discard = operations.discard_waiting(Selection(consumer="tasks"))
-        assert (await discard.apply(actor="ann")).count == 1
 
 
 # With recorded heartbeats

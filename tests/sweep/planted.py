@@ -147,7 +147,7 @@ BUGS = {
     ),
     "lookup-misses-a-duplicate": Bug(
         "consumer/attempts/calls.py",
-        "not await self._groups.count_marked(self._options.name, ids)",
+        "not await self._options.store.count_marked(self._options.name, ids)",
         "True",
         covered_by="tests/consumer/test_calls.py",
     ),

@@ -5,8 +5,8 @@ from dataclasses import dataclass, replace
 from typing import Literal, Self
 
 from postroom._internal import shell
-from postroom.broker import Broker
-from postroom.diagnostics import Diagnosable, Problem
+from postroom.broker import BaseBroker
+from postroom.diagnostics import Problem
 from postroom.store import Store
 
 Severity = Literal["problem", "warning", "note"]
@@ -80,11 +80,10 @@ class Finding:
         return f"{text} ({fix})" if (fix := self.rendered(outbox, program).fix) else text
 
 
-async def diagnosed(about: str, driver: Store | Broker) -> AsyncIterator[Finding]:
+async def diagnosed(about: str, driver: Store | BaseBroker) -> AsyncIterator[Finding]:
     """Yield the problems that a driver finds on its own server."""
-    if isinstance(driver, Diagnosable):
-        for one in await driver.diagnose():
-            yield from_driver(about, one)
+    for one in await driver.diagnose():
+        yield from_driver(about, one)
 
 
 def from_driver(about: str, problem: Problem) -> Finding:
