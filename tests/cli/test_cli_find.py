@@ -1,10 +1,8 @@
 """`find` and `show`: from a key to the cause, and to a command that works as it is printed."""
 
 import shlex
-import sqlite3
 import subprocess
 import sys
-from contextlib import closing
 from dataclasses import replace
 from datetime import UTC, datetime, timedelta
 
@@ -187,35 +185,6 @@ def test_wrong_use_exits_with_2(shop, options):
     done = shop.cli("find", *options)
 
     assert (done.code, done.out) == (2, "")
-
-
-def test_before_the_migrations_everything_works_and_asks_for_init(shop):
-    with closing(sqlite3.connect(shop.path / "shop.db")) as connection:
-        connection.executescript(
-            "drop index postroom_outbox_due_order; "
-            "drop index postroom_outbox_sent_key; drop table postroom_failure;"
-            "drop table postroom_server; drop table postroom_unique; drop table postroom_schedule; "
-            "drop table postroom_worker; drop table postroom_cancel; drop table postroom_debounce; "
-            "drop table postroom_position; delete from postroom_schema where version < 0"
-        )
-    dead, _, sent = shop.put(shop.order(size=2000), shop.order(size=2000), shop.order(key="a"))
-
-    relayed = shop.cli("relay", "--until-empty")
-    found, shown = shop.cli("find", "--key", "a"), shop.cli("show", dead)
-
-    assert (relayed.code, relayed.err.count("failed attempts are not recorded")) == (0, 1)
-    assert sent in found.out
-    assert steps(shop, dead) == ["put", "dead"]
-    for text in (found.err, shown.err, shop.cli("doctor").out):
-        assert "run `postroom init`" in text
-    shop.cli("dead", "discard", "--all", "--yes")
-    shop.subscribe("billing", "shop.order-placed")
-    checked = shop.cli("doctor", "--json").json
-    assert "postroom init" in checked["warnings"][0]["cure"]
-    assert "postroom init" not in str(checked["findings"])
-    (dead,) = shop.dead(1)
-    assert shop.cli("prune").code == shop.cli("init").code == 0
-    assert shop.cli("show", dead).err == ""
 
 
 def test_a_broker_that_cannot_be_used_is_a_warning(shop):

@@ -85,7 +85,12 @@ class Memory(_Backend):
     @contextmanager
     def with_lanes(self, count):
         """With fewer lanes, keys share a lane more often, and renewals are cheaper."""
-        modules = ("lane", "stores.balancing", "stores.memory.leases", "consumer.stored.reading")
+        modules = (
+            "store.lane",
+            "stores.balancing",
+            "stores.memory.leases",
+            "consumer.stored.reading",
+        )
         with ExitStack() as stack:
             for module in modules:
                 stack.enter_context(patch(f"postroom.{module}.LANES", count))

@@ -17,6 +17,7 @@ from postroom.connections import clients
 from postroom.connections.at_once import Awaited
 from postroom.errors import StoreError, StoreUnavailable
 from postroom.store import Query
+from postroom.store.finding_work import WaitResult
 from tests.sweep.backends import Memory
 from tests.sweep.faults import POOL, process
 from tests.sweep.loop import ProcessLock
@@ -148,11 +149,9 @@ class FaultyDatabase:
             with suppress(TimeoutError):
                 async with asyncio.timeout(timeout.total_seconds()):
                     await committed.wait()
-            if hasattr(proxy, "last_wait"):
-                results = type(proxy.last_wait)
-                # SQLite's own wait reports every end as a commit.
-                is_commit = committed.is_set() or not hasattr(proxy, "pending_work")
-                proxy.last_wait = results.COMMIT if is_commit else results.TIMEOUT
+            # The wait of these stores reports every end as a commit.
+            is_commit = committed.is_set() or proxy.name in {"sqlite", "memory"}
+            proxy.last_wait = WaitResult.COMMIT if is_commit else WaitResult.TIMEOUT
             committed.clear()
 
         await self._injector.call("store.wait", work, _STORE_ERRORS, lasting_effect=False)

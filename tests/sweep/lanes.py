@@ -3,7 +3,7 @@
 from typing import NamedTuple
 
 from postroom.store import consumer_of, inbox_route
-from postroom.store.lane import lane_of
+from postroom.store.lane import Lease, lane_of
 from postroom.store.outcome import Dead
 from tests.sweep.checker import LEASE
 from tests.sweep.faults import process
@@ -102,7 +102,7 @@ class LaneRecorder:
 
     def _renewed(self, granted, relay):
         self._note_undone(relay)
-        lanes = {(lane.route, lane.number) for lane in granted}
+        lanes = {(lane.route, lane.number) for lane in granted.lanes}
         lease = self._leases[relay] = _Lease(process.get(), lanes, self._clock.elapsed() + LEASE)
         self.lease_ends |= {(lease.process, lane): lease.ends_at for lane in lanes}
         others = {lane: owner for lane, owner in self.owners.items() if owner != relay}
@@ -127,5 +127,5 @@ class LaneRecorder:
                 self._journal.dead_settles.append((label, self._clock.elapsed()))
 
     def _left(self, _result, relay):
-        self._renewed((), relay)
+        self._renewed(Lease(lanes=()), relay)
         self._forget_undone(relay)
