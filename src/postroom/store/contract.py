@@ -4,6 +4,8 @@ Callers never ask what a store can do. Where a method has no meaning for a datab
 returns a neutral answer or raises the refusal; `stores/neutral.py` has those.
 """
 
+from __future__ import annotations  # so that `inspect.signature` needs no name for type checkers
+
 from collections import Counter
 from collections.abc import Collection, Mapping, MutableMapping, Sequence
 from datetime import datetime, timedelta
@@ -757,6 +759,13 @@ class Operating(Protocol):
 
     async def failures(self, message_id: str) -> Sequence[Failure]:
         """Return the message's failures on all routes, in the order in which they were added."""
+        ...
+
+    def route_query(self, route: str) -> str:
+        """Return SQL for a route's rows, by which a test reads its own open transaction.
+
+        Raises SettingsError if the store has no SQL.
+        """
         ...
 
     # Lists, which read no payloads

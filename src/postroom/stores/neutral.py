@@ -2,6 +2,8 @@
 
 # ruff: noqa: ARG002 - the signatures are those of `Store`
 
+from __future__ import annotations  # so that `inspect.signature` needs no name for type checkers
+
 from collections.abc import Collection, MutableMapping, Sequence
 from datetime import datetime, timedelta
 from pathlib import Path
@@ -63,6 +65,10 @@ class NeutralStore:
         from postroom.store.lock_holders import LockHolders  # noqa: PLC0415 - not for a put
 
         return LockHolders()
+
+    def route_query(self, route: str) -> str:
+        """Raise SettingsError."""
+        raise SettingsError(f"joined() needs a SQL database, not the store {self.name}")
 
     # Without shared connections, or a poll of all routes
 

@@ -32,11 +32,7 @@ class JoinedConnection:
             raise SettingsError(
                 "joined() takes the test's SQLAlchemy connection, after connection.begin()"
             )
-        queries = getattr(app.store, "_sql", None)
-        if queries is None:
-            raise SettingsError(f"joined() needs a SQL database, not the store {app.store.name}")
-        find = queries["find"].replace("top (:limit) ", "")
-        self._query = f"{find} where entry.route = '{route}' order by entry.seq"
+        self._query = app.store.route_query(route)
         self._app = app
         self._given: Any = connection
         self._connection = inner

@@ -95,6 +95,7 @@ class SqlStore(SqlWriter):
     - `diagnose`, so that `doctor` reports schema drift.
     """
 
+    _sql: Mapping[str, str]
     _dialect: Dialect
     _migrations: Sequence[Migration]
     _how_to_free_space = "enlarge the disk"
@@ -284,6 +285,11 @@ class SqlStore(SqlWriter):
     async def find(self, query: Query, *, limit: int) -> Sequence[Entry]:
         """Return matching rows in `seq` order."""
         return await self._dialect.read(lambda tx: admin.find(tx, query, limit), admin=True)
+
+    def route_query(self, route: str) -> str:
+        """Return SQL for a route's rows, in `seq` order."""
+        find = self._sql["find"].replace("top (:limit) ", "")
+        return f"{find} where entry.route = '{route}' order by entry.seq"
 
     async def search(
         self, query: Query, *, limit: int, before_seq: int | None = None, header_text: str = ""
