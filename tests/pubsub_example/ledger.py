@@ -9,7 +9,8 @@ from sqlalchemy import text
 from postroom import Backoff, Postroom, RetryPolicy, message
 
 app = Postroom.from_url("sqlite:///ledger.db", broker=os.environ["LEDGER_BROKER"])
-books = app.consumer("books", retry=RetryPolicy(max_attempts=2, backoff=Backoff(initial=0.1)))
+retry = RetryPolicy(max_attempts=2, backoff=Backoff(initial=0.1))
+books = app.consumer("books", retry=retry, on_dead="continue")
 
 
 @message("ledger.posted", key="account")
