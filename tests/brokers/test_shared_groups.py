@@ -9,7 +9,7 @@ from uuid import uuid4
 import pytest
 
 from postroom import Consumer, Message, Postroom, Settings, Source, events
-from postroom.errors import SchemaMismatch
+from postroom.errors import StoreError
 from postroom.operations import Operations
 from postroom.stores.memory import MemoryStore
 from postroom.testing.clock import ManualClock
@@ -164,15 +164,12 @@ async def test_a_running_consumer_need_not_be_given(embedded):
     assert warning.startswith("it has 2 subscribers, but its database knows 1 worker;")
 
 
-@pytest.mark.parametrize("lacks", ["table", "grants"])
-async def test_a_database_without_heartbeats_cannot_tell(embedded, lacks):
+async def test_a_database_without_heartbeats_cannot_tell(embedded):
     async def refuse():
-        if lacks == "table":
-            raise SchemaMismatch("there is no table postroom_worker")
-        return False
+        raise StoreError("permission denied for table postroom_worker")
 
     sales, support = Service(embedded), Service(embedded)
-    setattr(support.store, "workers" if lacks == "table" else "may_record_workers", refuse)
+    support.store.workers = refuse
 
     async with sales.worker():
         assert await support.warnings(support.consumer()) == []

@@ -5,7 +5,6 @@ migration describes them, so only a recording shows that their format has change
 """
 
 import asyncio
-import json
 import math
 from contextlib import asynccontextmanager, suppress
 from datetime import timedelta
@@ -31,8 +30,10 @@ RATE = {"interval": timedelta(minutes=1), "burst": 1, "wanted": 1}
 STALL = stalls.Stall(pause_reason="die Börse ist zu", handler_seconds=42.5)
 NOTE = "HTTP 200 from Zürich"
 _QUERIES = {
-    "pauses": "select * from {}postroom_lane where route like 'postroom:%' order by route",
-    "rate limits and retentions": "select * from {}postroom_version order by key_hash",
+    "pauses": "select * from {}postroom_pause order by route",
+    "rate limits": "select * from {}postroom_rate_limit",
+    "retentions": "select * from {}postroom_retention",
+    "prunes": "select * from {}postroom_prune order by subject, consumer",
     "stall reports and notes": "select * from {}postroom_failure order by number",
     "audit log": "select * from {}postroom_audit order by number",
     "heartbeats": "select * from {}postroom_relay where lease > 0 order by name",
@@ -106,13 +107,7 @@ async def filled(database):
 
 
 def read_rows(database):
-    rows = database.read_rows(_QUERIES)
-    for record in rows["audit log"]:
-        # The JSON of a prune is parsed, because a release may add members.
-        sentence, start, rest = record["detail"].partition(' {"sent_before":')
-        if start:
-            record |= {"detail": sentence, "cutoffs": json.loads(start + rest)}
-    return rows
+    return database.read_rows(_QUERIES)
 
 
 def stall_folder(database):

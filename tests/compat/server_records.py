@@ -22,7 +22,7 @@ _IDENTITIES = {
 }
 _QUERIES = {
     "server records": "select * from {}postroom_server order by consumer",
-    "pauses": "select * from {}postroom_lane where route like 'postroom:%' order by route",
+    "pauses": "select * from {}postroom_pause order by route",
 }
 
 

@@ -5,7 +5,7 @@ from tests.compat import data
 from tests.compat.ticks import Shop, utc
 
 FIRST_TICKS = {"back_up": utc(0, day=2), "close-day": utc(12, 30), "count_stock": utc(13)}
-_QUERIES = {"pauses": "select * from {}postroom_lane where route like 'postroom:%'"}
+_QUERIES = {"pauses": "select * from {}postroom_pause"}
 
 
 async def fill(database):

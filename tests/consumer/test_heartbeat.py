@@ -9,11 +9,11 @@ from tests.support.waiting import until
 class StartsInOutage(MemoryStore):
     refusals = 2
 
-    async def may_record_workers(self):
+    async def cancellations(self, consumer):
         if self.refusals:
             self.refusals -= 1
             raise StoreUnavailable("the server is restarting")
-        return True
+        return await super().cancellations(consumer)
 
 
 async def test_a_worker_that_starts_in_an_outage_is_listed_soon_after(monkeypatch):

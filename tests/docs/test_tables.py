@@ -35,5 +35,5 @@ def test_reserved_ids_are_in_one_module_and_on_the_page() -> None:
     prefixes = RESERVED_ID.findall(module.read_text())
     users = [path for path in SOURCE.rglob("*.py") if RESERVED_ID.search(path.read_text())]
 
-    assert users == [module]
+    assert [path for path in users if path.parent.name != "upgrade"] == [module]
     assert [prefix for prefix in prefixes if f"`{prefix}" not in PAGE] == []

@@ -182,7 +182,7 @@ def life_cycle(project, names, query):
     project.revise(f"upgrade_tables({LATEST}, {names})")
 
     project.upgrade("r1")
-    assert f"version={LATEST}" in project.doctor(query).warnings[0].fix
+    assert f"version={LATEST}" in str(project.doctor(query).findings)
     project.upgrade()
     project.assert_current(query)
     project.check()
@@ -274,7 +274,7 @@ def test_mysql_has_no_schema_option():
         tables_for("mariadb", schema="postroom")
 
 
-def offline(project, names, query):
+def offline(project, names, query, *, repeatable=True):
     project.revise(f"upgrade_tables(2, {names})", f"drop_tables({names})")
     project.revise(f"upgrade_tables({LATEST}, {names})")
     scripts = [project.script(command.upgrade, one) for one in ("r1", "r1:head", "head")]
@@ -282,14 +282,15 @@ def offline(project, names, query):
     project.run_script(scripts[0])
     project.run_script(scripts[1])
     project.assert_current(query)
-    project.sql("drop table alembic_version")
-    project.run_script(scripts[2])
-    project.assert_current(query)
+    if repeatable:
+        project.sql("drop table alembic_version")
+        project.run_script(scripts[2])
+        project.assert_current(query)
     return scripts
 
 
 def test_offline_on_sqlite(on_sqlite):
-    offline(on_sqlite, "", "")
+    offline(on_sqlite, "", "", repeatable=False)  # SQLite has no ADD COLUMN IF NOT EXISTS
 
     with pytest.raises(OperationError, match="force=True"):
         on_sqlite.script(command.downgrade, "head:base")

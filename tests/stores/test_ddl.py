@@ -10,10 +10,9 @@ import pytest
 
 from postroom.errors import OperationError, SchemaMismatch, SettingsError
 from postroom.stores.ddl import LATEST, table_names, tables_for
-from postroom.stores.ddl.tables import VERSIONS
 from postroom.stores.postgresql.names import Names, migrations
 from postroom.stores.sql.drift import expected_tables
-from postroom.stores.sql.queries import load_migrations
+from postroom.stores.sql.queries import VERSIONS, load_migrations
 
 
 @pytest.fixture

@@ -1,7 +1,6 @@
-"""Later migrations are additive, and neither block nor stop the processes that are running."""
+"""Later migrations do not block producers, and can be interrupted."""
 
 import asyncio
-import re
 import sqlite3
 from contextlib import closing
 from datetime import timedelta
@@ -11,7 +10,6 @@ import pytest
 from postroom.errors import SchemaMismatch, StoreUnavailable
 from postroom.stores.postgresql import Patience, PostgresqlStore
 from postroom.stores.postgresql.names import MIGRATION_LOCK
-from postroom.stores.sqlite import SqliteStore
 from tests.compat.future import add_future_migrations
 from tests.stores.pgbouncer import pooled
 from tests.stores.postgresql.fixtures import connected, drop, lease, message, put
@@ -19,65 +17,6 @@ from tests.support.postgresql import database
 from tests.support.waiting import until
 
 INDEX = "select indisvalid from pg_index where indexrelid = to_regclass('postroom_outbox_type')"
-NEW_OBJECT = re.compile(r"create (?:table|sequence|domain|function) (\w+)")
-NEW_INDEX = re.compile(r"create (unique )?index (concurrently )?\w+ on (\w+) ")
-NEW_COLUMN = re.compile(r"alter table \w+ add column \w+ (?!postroom_|\w*serial)\w+( collate \S+)?")
-CONSTANT_DEFAULT = re.compile(r"(( not null)? default (-?\d+|true|false|'[^']*'))?")
-
-
-def violations(sql, *, postgresql):
-    """Yield the statements that could break or block an older release."""
-    sql = re.sub(r"--.*|\$postroom\$(?s:.*?)\$postroom\$", "", sql)
-    statements = [" ".join(one.split()) for one in sql.split(";") if one.strip()]
-    created = set()
-    for statement in statements:
-        if found := NEW_OBJECT.match(statement):
-            created.add(found[1])
-            allowed = "references" not in statement
-        elif found := NEW_INDEX.match(statement):
-            unique, concurrently, table = found.groups()
-            alone = len(statements) == 1 and not unique and bool(concurrently) == postgresql
-            allowed = not concurrently if table in created else alone
-        else:
-            found = NEW_COLUMN.match(statement)
-            allowed = found and CONSTANT_DEFAULT.fullmatch(statement[found.end() :])
-        if not allowed:
-            yield statement
-
-
-@pytest.mark.parametrize(
-    ("store", "baseline"), [(SqliteStore("any.db"), 1), (PostgresqlStore("postgresql:///any"), 2)]
-)
-def test_migrations_after_the_first_release_are_additive(store, baseline):
-    add_future_migrations(store)
-    later = store._migrations[baseline:]
-
-    assert [one.version for one in store._migrations] == list(range(1, baseline + len(later) + 1))
-    assert max(one.recorded_as for one in store._migrations) == baseline
-    for migration in later:
-        assert not list(violations(migration.sql, postgresql=store.name == "postgresql"))
-
-
-@pytest.mark.parametrize(
-    "sql",
-    [
-        "alter table postroom_outbox drop column topic;",
-        "alter table postroom_outbox rename key to name;",
-        "alter table postroom_outbox alter lane type integer;",
-        "alter table postroom_outbox add column tenant text not null;",
-        "alter table postroom_outbox add column at bigint default (random());",
-        "alter table postroom_outbox add column n integer check (n > 0);",
-        "alter table postroom_outbox add column n bigserial;",
-        "create index postroom_a on postroom_outbox (type);",
-        "create unique index concurrently postroom_a on postroom_outbox (type);",
-        "create table postroom_b (a text); create index concurrently c on postroom_outbox (type);",
-        "create table postroom_b (seq bigint references postroom_outbox);",
-        "update postroom_outbox set topic = type;",
-        "drop index postroom_outbox_ready;",
-    ],
-)
-def test_the_rule_rejects(sql):
-    assert list(violations(sql, postgresql=True))
 
 
 async def newer(sandbox, *kinds, **options):
@@ -85,17 +24,16 @@ async def newer(sandbox, *kinds, **options):
     return store, add_future_migrations(store, kinds)
 
 
-async def test_newer_code_needs_its_migrations_and_older_code_ignores_them(sandbox):
+async def test_a_store_needs_exactly_its_migrations(sandbox):
     store, names = await newer(sandbox, "table", "column", "index")
     with pytest.raises(SchemaMismatch, match="postroom init"):
         await lease(store)
 
     assert await store.migrate() == names
 
-    older = await sandbox.store()
-    assert await older.migrate() == []
-    assert await older.diagnose() == []
-    assert (await older.stats()).schema_version == store._migrations[-1].version
+    with pytest.raises(SchemaMismatch, match="upgrade Postroom"):
+        await lease(await sandbox.store())
+    assert (await store.stats()).schema_version == store._migrations[-1].version
     assert len(await lease(store)) == 64
     assert await sandbox.sql(INDEX) == [(True,)]
 
@@ -185,7 +123,7 @@ async def test_an_empty_database_gets_all_migrations_in_transactions(sandbox, pr
 
     assert await sandbox.sql(INDEX) == [(True,)]
     assert await store.migrate() == []
-    assert len(await lease(await sandbox.store())) == 64
+    assert len(await lease(store)) == 64
 
 
 async def test_sqlite_needs_no_write_lock_if_nothing_is_pending(sqlite_store):

@@ -9,16 +9,14 @@ import pytest
 
 from postroom._internal.clock import from_micros
 from postroom.drivers import open_store
-from postroom.errors import SchemaMismatch
 from postroom.message import State
 from postroom.operations import RouteStatus
 from postroom.operations.status.attempts import oldest_waiting
-from postroom.store import Failure, Query
+from postroom.store import Query
 from postroom.stores.postgresql import PostgresqlStore
 from postroom.stores.postgresql.transaction import Transaction
 from postroom.stores.sqlite import SqliteStore
 from tests.stores.explaining import NO_AUTOVACUUM, buffers, nodes
-from tests.support.tables import DOWNGRADE
 
 ROWS = 12_000
 FILL = f"""
@@ -136,43 +134,6 @@ async def test_a_search_finds_rows_beyond_the_newest(sqlite_store, monkeypatch):
             expected = ids(await sqlite_store.find(query, limit=ROWS))[::-1]
             for limit in (1, 3, 50):
                 assert ids(await sqlite_store.search(query, limit=limit)) == expected[:limit]
-
-
-async def check_without_migrations(store, clock):
-    failure = Failure(message_id="m", route="r", at=clock.now(), outcome="dead", error="e")
-    pending = await store.pending_migrations()
-
-    assert len(pending) == 7
-    assert await store.diagnose() == []
-    assert ids(await store.search(Query(key="k7"), limit=9)) == OF_KEY
-    assert await store.failures("m") == []
-    assert await recent_activity(store, clock) == [(0, 0, 0)]
-    with pytest.raises(SchemaMismatch, match="postroom init"):
-        await store.record_failures([failure])
-    oldest = (await store.find(Query(), limit=2))[1].settled_at
-    pruned = await store.prune(
-        sent_before=oldest, inbox_before=None, limit=9, actor="", dry_run=False
-    )
-    assert pruned == (1, 0)
-
-    assert await store.migrate() == pending
-    await store.record_failures([failure])
-    assert await store.failures("m") == [failure]
-    assert (await store.pending_migrations(), await store.diagnose()) == ([], [])
-
-
-async def test_sqlite_works_before_its_optional_migrations(sqlite_store, clock):
-    sqlite_sql(sqlite_store, *DOWNGRADE, FILL)
-
-    await check_without_migrations(sqlite_store, clock)
-
-
-async def test_postgresql_works_before_its_optional_migrations(sandbox):
-    advance = "select setval(pg_get_serial_sequence('postroom_outbox', 'seq'), 2000000000)"
-    for statement in (*DOWNGRADE, FILL, advance):
-        await sandbox.sql(statement)
-
-    await check_without_migrations(await sandbox.store(), sandbox.clock)
 
 
 @pytest.mark.parametrize(

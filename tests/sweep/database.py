@@ -42,7 +42,7 @@ _READS = {
     "workers",
     "new_rows",
     "pending_work",
-    "may_record_workers",
+    "pruned",
 }
 _WAKING = {"replay", "give", "leave", "advance_schedule"}
 

@@ -22,7 +22,7 @@ _FUNCTIONS = {
     "has_perms_by_name": "int",
     **dict.fromkeys(("xact_state", "current_transaction_id"), "int"),
     **dict.fromkeys(("db_name", "quotename", "type_name", "serverproperty"), "text"),
-    **dict.fromkeys(("min", "max", "sum", "substring"), "as its first argument"),
+    **dict.fromkeys(("min", "max", "sum", "abs", "substring"), "as its first argument"),
     "databasepropertyex": "text",
     "sysutcdatetime": "time",
 }
@@ -152,8 +152,11 @@ class _Batch:
     def _create_table(self, node):
         self.checker.tables[_name(node["SchemaObjectName"])] = self._definition(node["Definition"])
 
-    def _definition(self, node):
-        table = Table({})
+    def _add_columns(self, node):
+        self._definition(node["Definition"], self._table(_name(node["SchemaObjectName"])))
+
+    def _definition(self, node, table=None):
+        table = table or Table({})
         for one in node["ColumnDefinitions"]:
             column, default = _typed(one["DataType"]), one["DefaultConstraint"]
             # Otherwise the session's ANSI_NULL_DFLT_ON decides.
@@ -290,6 +293,8 @@ class _Batch:
         "CreateTableStatement": _create_table,
         "CreateIndexStatement": _create_index,
         "AlterTableSetStatement": _alter_table,
+        "AlterTableAddTableElementStatement": _add_columns,
+        "AlterTableDropTableElementStatement": _alter_table,
         "AlterIndexStatement": _alter_index,
         "DropTableStatement": _drop,
         "DropSequenceStatement": _drop,

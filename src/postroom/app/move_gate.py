@@ -93,7 +93,12 @@ class MoveGate:
         now = await store.now()
         stored_reason = reason.encode()[:MAX_PAUSE_REASON].decode(errors="ignore")
         with suppress(StoreError):  # it waits even so, and tries again
-            await store.pause(self._route, actor=_ACTOR, reason=stored_reason)
+            await store.pause(
+                self._route,
+                actor=_ACTOR,
+                reason=stored_reason,
+                cause="older_code" if old_code else "missing_move",
+            )
             if old_code:
                 return True  # it starts paused; its heartbeat tells a later move that it has run
         if self._waiting_since is None:

@@ -30,17 +30,6 @@ _MAX_SKEW = timedelta(seconds=5)
 _PRUNE_DELAY = timedelta(days=1)
 """How long old inbox ids may wait for the hourly prune."""
 
-_WITHOUT = {
-    "failures": "failed attempts are not recorded",
-    "sent_key_index": "a search by key may read all sent rows",
-    "positions": "the order of replays is not recorded",
-    "servers": "failovers are not recorded",
-    "unique_and_schedules": "unique puts fail and periodic tasks do not run",
-    "workers": "running attempts cannot be seen or cancelled, and keep their lanes from moving",
-    "due_order_index": "many messages that are due together start slowly",
-}
-"""The effect of each missing optional migration, by its name without the number."""
-
 
 def duplicate_risk(
     created_at: datetime, now: datetime, retention: Retention, pruned_before: datetime | None
@@ -142,38 +131,6 @@ async def clock_skew(about: str, store: Store) -> Finding | None:
         problem=f"this machine's clock is {span(rounded)} {direction} the database's, which "
         "shifts each deliver_at and expires_at that is computed here",
         fix="synchronize both clocks, as with NTP",
-        severity="warning",
-    )
-
-
-async def unmigrated(about: str, store: Store) -> Finding | None:
-    """Report optional migrations that were not applied."""
-    if not (pending := await store.pending_migrations()):
-        return None
-    effects = ", and ".join(
-        filter(None, (_WITHOUT.get(name.partition("_")[2]) for name in pending))
-    )
-    revision = f"add an Alembic revision that calls upgrade_tables(version={LATEST})"
-    return Finding(
-        about=about,
-        problem=f"it lacks migrations ({', '.join(pending)})"
-        + (f", so {effects}" if effects else ""),
-        fix=revision if await store.uses_alembic() else "run `postroom init` on it",
-        severity="warning",
-    )
-
-
-async def worker_grants(about: str, store: Store) -> Finding | None:
-    """Report a role that cannot record workers, although their tables exist."""
-    if await store.may_record_workers():
-        return None
-    if any(name.endswith("_workers") for name in await store.pending_migrations()):
-        return None
-    return Finding(
-        about=about,
-        problem="this role lacks grants on postroom_worker or postroom_cancel; if the workers use "
-        f"it, {_WITHOUT['workers']}",
-        fix="grant select, insert, update and delete on both tables",
         severity="warning",
     )
 

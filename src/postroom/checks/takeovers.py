@@ -31,12 +31,9 @@ from postroom.store.workers import TypeHistory, Worker
 MOVE, RETIRE, START_ANEW = "move", "retire", "start-anew"
 """The actions of audit records: a finished move, a retirement, and a resume in place of a move."""
 GUIDE = "docs/guides/changing.md"
-UNFINISHED = "a move has not finished"
 _MOVED_AWAY = "it has started with a handler that was moved"
 _NOT_ARRIVED = "it has started without a handler that was moved to it"
-OLD_CODE = (_MOVED_AWAY, _NOT_ARRIVED)
-WAITS = "it waits for an operator"
-"""This, `OLD_CODE` and `UNFINISHED` begin the reasons of pauses."""
+_WAITS = "it waits for an operator"
 _ROLLOUT = timedelta(minutes=5)
 """How long the old and the new workers of one deployment may run together."""
 _NEW_FOR = timedelta(days=7)
@@ -320,7 +317,7 @@ async def awaited_move(
         if await _starts_anew(store, name, takeover.given_up_at, waiting_since):
             continue
         return (
-            f"{WAITS}, because handlers have passed from {takeover.old} to {takeover.new} without "
+            f"{_WAITS}, because handlers have passed from {takeover.old} to {takeover.new} without "
             f"their ids and messages; run `postroom {' '.join(takeover.command)}` with the new "
             f"code or, if {takeover.new} should handle them anew, {resume} (see {GUIDE})"
         )
@@ -330,7 +327,7 @@ async def awaited_move(
             return None
         if not any(move.new == name and move.at > retired_at for move in await past_moves(store)):
             return (
-                f"{WAITS}, because it was retired, and would handle all that its broker has "
+                f"{_WAITS}, because it was retired, and would handle all that its broker has "
                 f"retained again; if it should, {resume} (see {GUIDE})"
             )
     return None

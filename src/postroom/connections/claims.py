@@ -19,8 +19,8 @@ _CONFLICTS = ("40001", "40P01")
 """PostgreSQL's codes for a row that is newer than the snapshot, and for a deadlock."""
 _NO_TABLE = (
     "a unique put needs the table of claims ({table}), which is missing or not granted; nothing "
-    "was put. Run `postroom init` (Alembic: upgrade_tables(version={version}); Django: `manage.py "
-    "migrate`), and grant this role SELECT, INSERT and UPDATE on the table"
+    "was put. Migrate the tables, as with `postroom init`, and grant this role SELECT, INSERT and "
+    "UPDATE on the table"
 )
 
 
@@ -38,7 +38,7 @@ async def claim(joined: JoinedTransaction, statement: Statement, driver: str) ->
         if code_of(error) == UNIQUE_VIOLATION:
             return False
         if caused_by_setup(error):
-            raise SchemaMismatch(_NO_TABLE.format(table="postroom_unique", version=7)) from error
+            raise SchemaMismatch(_NO_TABLE.format(table="postroom_unique")) from error
         raise
 
 
@@ -56,7 +56,7 @@ async def claim_until_start(
         if not _is_recovered_error(error, [*join_call, assign_call]):
             raise
         if caused_by_setup(error):
-            problem = _NO_TABLE.format(table="postroom_debounce", version=8)
+            problem = _NO_TABLE.format(table="postroom_debounce")
             raise SchemaMismatch(f"{problem}, and SELECT and UPDATE on postroom_outbox") from error
         # One more call is harmless, and a signal's receiver cannot order or repeat its puts.
         if driver != "postgresql" or code_of(error) not in _CONFLICTS:

@@ -178,12 +178,10 @@ class Heartbeat:
         self._due_at = time.monotonic() + interval
         try:
             async with asyncio.timeout(timeout):
-                running.are_recorded = running.are_recorded or (
-                    await self._store.may_record_workers()
-                )
                 if not running.are_recorded:
-                    self._due_at = time.monotonic() + _IDLE
-                    return
+                    # A read, which no handler on SQLite blocks, shows whether the store is usable.
+                    await self._store.cancellations(self._options.name)
+                    running.are_recorded = True
                 forget = await self._ended_workers() if state == "running" and not attempts else []
                 self._stats.has_changed = self._skips.has_changed = False
                 worker = self._report(state, attempts, interval)

@@ -27,7 +27,7 @@ from postroom.consumer.failures import reason_of, warning
 from postroom.consumer.options import ConsumerOptions
 from postroom.consumer.task_lookup import broken_modules
 from postroom.consumer.task_rules import TaskRules, tick_id
-from postroom.errors import SchemaMismatch, SettingsError, StoreError, StoreUnavailable
+from postroom.errors import SettingsError, StoreError, StoreUnavailable
 from postroom.events import Warned
 from postroom.message import Entry, State
 from postroom.schedule import MISSED_AFTER, DueTicks, Schedule
@@ -252,10 +252,10 @@ class Scheduler:
         if not self._periodic or problem == self._problem:
             return
         self._problem = problem
-        fix = "it keeps trying"
-        if not isinstance(error, SchemaMismatch):
-            fix += "; its role needs select, insert and update on postroom_schedule"
-            fix += ", and insert on postroom_outbox"
+        fix = (
+            "it keeps trying; its role needs select, insert and update on postroom_schedule, and "
+            "insert on postroom_outbox"
+        )
         self._observers.emit(warning(self._options.name, problem, fix))
 
 

@@ -42,7 +42,8 @@ def upgrade_tables(
 
     Version 2 has the basic tables. Version 3 adds failed attempts, 4 the index of sent
     keys, 5 replay positions, 6 failovers, 7 unique puts and schedules, 8 running work and
-    debounces, and 9 an index of due rows.
+    debounces, 9 an index of due rows, and 10 the tables of records. Version 10 raises
+    OperationError while older relays or workers are alive.
     """
     migration = _migration("upgrade_tables")
     tables, fetch = _tables(migration, schema, prefix), _fetch(migration)
@@ -179,4 +180,4 @@ def _run(migration: MigrationContext, steps: Iterable[Step]) -> None:
                 if fetch is None:
                     migration.impl.static_output(f"{step.sql};")
                 else:
-                    fetch(step.sql)
+                    step.run(fetch)

@@ -137,7 +137,7 @@ class _Queue:
                 pass  # the relay or consumer reports the outage
             except Exception as error:  # noqa: BLE001 - no error may reach the relay
                 self._queued.clear()
-                self._report(str(error), "run `postroom init`, and grant access to the new table")
+                self._report(str(error), "grant select, insert and delete on postroom_failure")
             else:
                 continue
             if last_try:

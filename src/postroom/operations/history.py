@@ -1,4 +1,4 @@
-"""Tell from a database's audit log what was pruned, discarded and replayed."""
+"""Tell from a database's records what was pruned, discarded and replayed."""
 
 import json
 from bisect import bisect_left, insort
@@ -15,7 +15,6 @@ from postroom.operations.sources import Database, Sources
 from postroom.store import POSITIONS_KEPT, AuditRecord, Store, consumer_of
 from postroom.store.audit_reader import AuditReader
 from postroom.store.reconciling import SentRow
-from postroom.store.reserved_rows import PruneRecord
 
 _NEVER = datetime(1970, 1, 1, tzinfo=UTC)
 
@@ -58,27 +57,19 @@ class AuditHistory:
         """Messages that were sent before then may be pruned."""
         self.replays = Replays()
         self.replays_without_positions = Replays()
-        """Those whose audit record lacks `POSITIONS_KEPT`, as for a role without the grant."""
+        """Those whose audit record lacks `POSITIONS_KEPT`, as after a replay from an archive."""
         self.store = store
         self._audit = AuditReader(store)
-        self._inbox_cutoffs: dict[str, datetime] = {}
-        """The latest cutoff of a prune, by consumer; the empty name stands for all consumers."""
 
     async def update(self) -> None:
         """Read the new records."""
+        self.sent_cutoff = (await self.store.pruned()).sent_before or _NEVER
         async for record in self._audit.new_records():
             with suppress(ValueError, TypeError, KeyError):  # another program's record
                 self._read(record)
 
     def _read(self, record: AuditRecord) -> None:
-        if record.action == "prune":
-            pruned = PruneRecord.of(record.detail)
-            self.sent_cutoff = max(self.sent_cutoff, pruned.sent_before or _NEVER)
-            for name, cutoff in pruned.inbox_before.items():
-                before = min(cutoff, record.at + timedelta(days=1))
-                self._inbox_cutoffs[name] = max(self._inbox_cutoffs.get(name, _NEVER), before)
-        elif record.action in {"replay", "reprocess"}:
-            # A third-party store may not describe its filters in JSON.
+        if record.action in {"replay", "reprocess"}:
             filters = json.loads(record.detail) if record.detail.startswith("{") else {}
             if "broker" not in filters:
                 self.replays.add(filters, record.at)
@@ -95,9 +86,9 @@ class AuditHistory:
 
         They are by consumer; the empty name stands for all consumers.
         """
-        await self.update()
+        cutoffs = (await self.store.pruned()).inbox_before
         margin = await self._skew(sources) + INBOX_PRECISION
-        return {name: cutoff + margin for name, cutoff in self._inbox_cutoffs.items()}
+        return {name: cutoff + margin for name, cutoff in cutoffs.items()}
 
     async def _skew(self, sources: Sources) -> timedelta:
         now = await self.store.now()

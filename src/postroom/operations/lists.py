@@ -32,7 +32,6 @@ from postroom.operations.sources import Database, Sources
 from postroom.operations.task_types import with_task_type
 from postroom.store import AuditRecord, Store
 from postroom.store.browsing import Place
-from postroom.store.reserved_rows import prune_sentence
 
 __all__ = ["BlockedKey", "DeadListing", "Listing", "Lists"]
 
@@ -160,9 +159,8 @@ class Lists:
 
 
 def _readable(record: AuditRecord) -> AuditRecord:
-    if record.action != "prune":
-        return record
-    return replace(record, detail=prune_sentence(record.detail))
+    """Leave out the JSON with which stored records of prunes may end."""
+    return replace(record, detail=record.detail.partition(' {"sent_before":')[0])
 
 
 def _checked(selection: Selection | None) -> Selection:

@@ -5,7 +5,7 @@ These are the codes of a `Notice`, by subject:
 - A server was left out, so the result is `incomplete`: `broker_unreachable`, `store_unreachable`.
 - A broker was not inspected: `broker_not_read`, `broker_not_tested`, `broker_not_listed`.
 - A search, timeline or preview is partial: `search_paused`, `search_bounded`, `not_readable`,
-  `truncated`, `migrations_pending`.
+  `truncated`.
 - A corrected message with a discarded id would be dropped: `id_stays_used`.
 - Effects may repeat: `duplicate_risk`, `handler_committed`, `follow_ups`.
 - A task's hook is discarded, is left, has changed or cannot be checked: `hook_dropped`,

@@ -207,9 +207,8 @@ def _columns(row: SentRow) -> tuple[object, ...]:
 async def known_positions(history: AuditHistory, rows: Sequence[SentRow]) -> dict[int, int]:
     """Return the rows' positions by seq, except those that a replay may have lost."""
     seqs = [row.seq for row in rows]
-    moved = await history.store.first_seqs(seqs) if seqs else None
-    replays = history.replays if moved is None else history.replays_without_positions
-    moved = moved or {}
+    moved = await history.store.first_seqs(seqs) if seqs else {}
+    replays = history.replays_without_positions
     return {row.seq: moved.get(row.seq, row.seq) for row in rows if not replays.may_have_moved(row)}
 
 

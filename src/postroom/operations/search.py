@@ -102,7 +102,6 @@ async def find_messages(
     while any(scans[database].active for database in running) and time.monotonic() < deadline:
         running = await sources.each(lambda database: scans[database].step())
     results = await sources.each(matches)
-    await sources.check_migrations()
     merged = heapq.merge(*results.values(), key=lambda row: row.created_at or NEVER, reverse=True)
     page = dict(islice({row_identity(row): row for row in merged}.items(), limit))
     for database, entries in results.items():

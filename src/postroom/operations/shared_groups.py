@@ -54,10 +54,8 @@ async def _workers(sources: Sources, name: str) -> list[Worker] | None:
     if home.down:
         return None
     workers = [worker for worker in await home.store.workers() if worker.consumer == name]
-    if not any(worker.is_alive for worker in workers) and not (
-        name in sources.homes and await home.store.may_record_workers()
-    ):
-        return None  # it may be another service's consumer, or lack the grants for heartbeats
+    if not any(worker.is_alive for worker in workers) and name not in sources.homes:
+        return None  # it may be another service's consumer
     now = await home.store.now()
     # On SQLite, a long attempt keeps its worker from recording heartbeats.
     return [

@@ -11,7 +11,6 @@ from postroom._internal.settings_reader import suggestion
 from postroom.app import Postroom
 from postroom.app.wiring import resources_of, runner_of
 from postroom.broker import HasDeadLetters, QueueStatus, with_defaults
-from postroom.checks import store as store_checks
 from postroom.checks.finding import CONSUMER_PATH
 from postroom.checks.published import Verifier
 from postroom.consumer import Consumer
@@ -195,13 +194,6 @@ class Sources:
                 message = f"{what} in {database.title} could not be read: {error.reason}"
                 self.warn("not_readable", message)
         return results
-
-    async def check_migrations(self) -> None:
-        """Warn of each database that lacks optional migrations."""
-        findings = await self.each(lambda home: store_checks.unmigrated(home.title, home.store))
-        for finding in filter(None, findings.values()):
-            message = f"{finding.about}: {finding.problem}; {finding.fix}"
-            self.warn("migrations_pending", message)
 
     async def inboxes(self) -> dict[str, Database]:
         """Return the database of each consumer that was given, or that has left a record."""

@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, Any, Protocol, runtime_checkable
 
 from postroom.message import Entry, Message
 from postroom.store.external import Published, ReplicationSource, ReplicationStatus, Unverified
-from postroom.store.lane import Lane, Lease, Load, Pause
+from postroom.store.lane import Lane, Lease, Load, Pause, PauseCause
 from postroom.store.outcome import Settled
 from postroom.store.statement import Statement
 from postroom.store.tasks import ScheduleRecord
@@ -26,6 +26,7 @@ from postroom.store.values import (
     Failure,
     InboxStatus,
     Kept,
+    Pruned,
     Query,
     Stats,
     StoreFeatures,
@@ -264,7 +265,8 @@ class Lifecycle(Protocol):
     async def migrate(self) -> Sequence[str]:
         """Bring the schema up to date; return the names of the migrations applied now.
 
-        Safe when several processes start at once.
+        Safe when several processes start at once. Raises OperationError while relays or workers
+        that cannot use the new schema are alive.
         """
         ...
 
@@ -304,7 +306,7 @@ class Lifecycle(Protocol):
         """Record that the consumer now works with this server; return the one before, if any.
 
         `previous` is what the caller remembers. With `pause`, the first process to record a change
-        also pauses the consumer, with `PAUSE_ACTOR` and `PAUSE_REASON`. All relays share the empty
+        also pauses the consumer, with the cause `failover`. All relays share the empty
         name. Raises OtherServerError unless the store is on that server.
         """
         ...
@@ -610,10 +612,6 @@ class Consuming(Protocol):
 
     # Workers
 
-    async def may_record_workers(self) -> bool:
-        """Return whether the tables exist, and the role has a worker's grants on them."""
-        ...
-
     async def record_worker(self, worker: Worker, *, forget: Collection[str]) -> Mapping[str, str]:
         """Write a heartbeat, and delete the named workers.
 
@@ -822,7 +820,9 @@ class Operating(Protocol):
         """Unblock keys: matching dead rows stop blocking the later messages of their key."""
         ...
 
-    async def pause(self, route: str, *, actor: str, reason: str) -> bool:
+    async def pause(
+        self, route: str, *, actor: str, reason: str, cause: PauseCause = "operator"
+    ) -> bool:
         """Record a pause; return False, and change nothing, if the route has one.
 
         The actor and the reason are single lines. Pauses and resumes are audited.
@@ -834,7 +834,7 @@ class Operating(Protocol):
         ...
 
     async def pauses(self) -> Sequence[Pause]:
-        """Return the current pauses; an actor may be cut after 200 bytes."""
+        """Return the current pauses."""
         ...
 
     def consumer_tables(self) -> ConsumerTables:
@@ -847,8 +847,8 @@ class Operating(Protocol):
         """Return the matching rows that are neither scheduled nor dead, in `seq` order."""
         ...
 
-    async def first_seqs(self, seqs: Sequence[int]) -> Mapping[int, int] | None:
-        """Return the first seq of those rows that were moved; None if that cannot be read."""
+    async def first_seqs(self, seqs: Sequence[int]) -> Mapping[int, int]:
+        """Return the first seq of those rows that were moved."""
         ...
 
     async def replay_rows(self, query: Query, seqs: Sequence[int], *, actor: str) -> int:
@@ -892,9 +892,12 @@ class Operating(Protocol):
         `inbox_before` is either one cutoff for all consumers, or a cutoff for each consumer that it
         names. A consumer's start counts and key versions follow its own cutoff. Deletes in short
         transactions of at most `limit` rows, until nothing older is left. It also deletes
-        expired claims, and the failures before `sent_before`. The audit record has the `detail` of
-        a `PruneRecord`.
+        expired claims, and the failures before `sent_before`.
         """
+        ...
+
+    async def pruned(self) -> Pruned:
+        """Return the cutoffs, which a prune records in the transaction that deletes."""
         ...
 
     async def retention_of(self, consumer: str) -> timedelta | None:
@@ -912,7 +915,7 @@ class Operating(Protocol):
     async def prune_rows(self, seqs: Sequence[int], *, before: datetime, actor: str) -> int:
         """Do what `prune` does for `sent_before`, but delete no other sent rows than these.
 
-        The audit record's detail is that of a `PruneRecord` with `archived`.
+        It records that they were archived.
         """
         ...
 

@@ -4,10 +4,13 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from datetime import datetime
 from enum import IntEnum
+from typing import Literal
 from zlib import crc32
 
 LANES = 64
 """Lanes per route. Fixed, because writers in any language must agree with every relay."""
+type PauseCause = Literal["operator", "failover", "unfinished_move", "missing_move", "older_code"]
+"""`older_code` is a worker that has started with the handlers from before a move."""
 
 
 @dataclass(frozen=True, slots=True, order=True)
@@ -21,12 +24,19 @@ class Lane:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Pause:
-    """An operator's pause of a route or, on its inbox route, of a consumer."""
+    """A pause of a route or, on its inbox route, of a consumer."""
 
     route: str
     since: datetime
     actor: str
     reason: str = ""
+    """For people; code decides by `cause`."""
+    cause: PauseCause = "operator"
+
+    @property
+    def is_for_move(self) -> bool:
+        """Whether `postroom move` should end it: a resume could repeat or reorder messages."""
+        return self.cause in {"unfinished_move", "missing_move", "older_code"}
 
 
 class Load(IntEnum):

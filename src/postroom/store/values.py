@@ -232,3 +232,14 @@ class Activity:
     """Messages that consumers marked in their inboxes."""
     failed: int
     """Recorded failed attempts."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Pruned:
+    """The latest cutoffs of the prunes that have deleted something."""
+
+    sent_before: datetime | None = None
+    inbox_before: Mapping[str, datetime] = field(default_factory=dict)
+    """Of ids and key versions, by consumer; the empty name stands for all consumers."""
+    has_archive: bool = False
+    """Whether a prune has written sent messages to an archive."""

@@ -8,7 +8,6 @@ from datetime import datetime, timedelta
 from postroom._internal.clock import span_micros
 from postroom.message import State
 from postroom.store import IDLE_INTERVALS, POSITIONS_KEPT, Query, consumer_of
-from postroom.store.reserved_rows import PruneRecord
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -106,9 +105,12 @@ class Cutoffs:
     """Unverified rows of external routes are pruned only if written before this transaction."""
 
     @property
-    def record(self) -> PruneRecord:
-        """What the audit log keeps of them."""
-        return PruneRecord(sent_before=self.sent_before, inbox_before=dict(self.inboxes([""])))
+    def detail(self) -> str:
+        """The sentence for the audit log."""
+        parts = [f"sent before {self.sent_before.isoformat()}"] if self.sent_before else []
+        for name, cutoff in self.inboxes([""]):
+            parts.append(f"inbox{f' of {name}' if name else ''} before {cutoff.isoformat()}")
+        return ", ".join(parts)
 
     def of_consumer(self, consumer: str) -> datetime | None:
         """Return the cutoff for a consumer's inbox rows, start counts and key versions."""

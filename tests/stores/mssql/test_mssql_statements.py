@@ -36,7 +36,7 @@ VALUES = {
             r"\s+",
             """id route key type topic content_type headers error consumer message_id state name
             routes owner actor action detail outcome database pattern old_error server previous
-            expression timezone worker fingerprint report old_id""",
+            expression timezone worker fingerprint report old_id subject cause reason""",
         ),
         HOSTILE,
     ),

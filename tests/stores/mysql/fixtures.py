@@ -11,6 +11,7 @@ from pymysql.constants.CLIENT import MULTI_STATEMENTS
 
 from postroom.connections.paramstyle import translate
 from postroom.lab.servers import mysql
+from postroom.stores.ddl import table_names
 from postroom.stores.mysql import MysqlStore, Timeouts
 from postroom.testing.clock import ManualClock
 from postroom.testing.conformance.stage import Stage, StoreHooks
@@ -20,22 +21,7 @@ from tests.support.servers import missing, mysql_servers, needed
 SERVERS = needed(mysql_servers(), "MySQL")
 BOTH = needed(mysql_servers(), "MySQL", all_versions=True)
 """For tests of locks and query plans, in which the two servers differ."""
-_TABLES = (
-    "outbox",
-    "lane",
-    "relay",
-    "inbox",
-    "start",
-    "version",
-    "audit",
-    "failure",
-    "position",
-    "server",
-    "unique",
-    "schedule",
-    "worker",
-    "cancel",
-)
+_TABLES = [name for name in table_names() if name != "postroom_schema"]
 FLAVOURS = [
     pytest.param(one, marks=[pytest.mark.soak, pytest.mark.server]) for one in ("mysql", "mariadb")
 ]
@@ -65,7 +51,7 @@ def empty_tables():
 
         def emptied(server):
             url = created(server)
-            script(url, "".join(f"delete from postroom_{name};" for name in _TABLES))
+            script(url, "".join(f"delete from {name};" for name in _TABLES))
             return url
 
         yield emptied

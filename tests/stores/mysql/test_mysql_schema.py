@@ -48,6 +48,8 @@ async def test_a_migration_resumes_after_a_crash_between_statements(url, done):
             "0003_servers",
             "0004_unique_and_schedules",
             "0005_workers",
+            "0006_records",
+            "0007_convert_records",
         ]
 
         assert await stage.store.diagnose() == []
@@ -60,7 +62,7 @@ async def test_one_of_several_processes_migrates(url):
         async with stage_on(url, prefix="p" * 48) as stage:
             return len(await stage.store.migrate())
 
-    assert sorted(await asyncio.gather(*(migrate() for _ in range(3)))) == [0, 0, 5]
+    assert sorted(await asyncio.gather(*(migrate() for _ in range(3)))) == [0, 0, 7]
 
 
 async def test_drift_and_tables_without_transactions_are_reported_with_working_fixes(url):

@@ -34,7 +34,6 @@ from tests.stores.postgresql.fixtures import (
     run,
     sent,
 )
-from tests.support.tables import DOWNGRADE
 
 PAGE = Path(__file__).parents[3] / "docs/drivers/postgresql.md"
 EXPIRED_CLAIM = """
@@ -271,7 +270,6 @@ async def beat(store: PostgresqlStore, name: str, now: datetime) -> None:
         seen_at=now,
         valid_seconds=9,
     )
-    assert await store.may_record_workers()
     await store.record_worker(worker, forget=["another"])
 
 
@@ -387,30 +385,3 @@ async def test_a_writer_cannot_read_what_others_wrote(staff: RestrictedRole) -> 
             await connection.fetch(
                 f"select * from {identifier(staff.sandbox.schema)}.postroom_outbox"  # noqa: S608
             )
-
-
-@pytest.mark.soak
-@pytest.mark.parametrize("staff", ["desk"], indirect=True)
-async def test_a_role_without_access_to_failures_still_prunes(staff: RestrictedRole) -> None:
-    await staff.change(Right(role="desk", what="all", on="postroom_failure"), "revoke")
-    desk, now = await staff.store(), staff.sandbox.clock.now()
-
-    assert await desk.prune(sent_before=now, inbox_before=now, limit=1, **ADA) == (0, 0)
-
-
-@pytest.mark.soak
-@pytest.mark.parametrize("staff", ["relay"], indirect=True)
-async def test_a_role_that_may_not_apply_optional_migrations_still_starts(
-    staff: RestrictedRole, caplog: pytest.LogCaptureFixture
-) -> None:
-    for statement in DOWNGRADE:
-        await staff.sandbox.sql(statement)
-    store = await staff.store()
-
-    assert await store.migrate() == []
-
-    assert "optional migrations were skipped" in caplog.text
-    assert len(await lease(store)) == 64
-    await staff.sandbox.sql("delete from postroom_schema where version = 2")
-    with pytest.raises(StoreError, match="42501"):
-        await store.migrate()

@@ -102,7 +102,7 @@ async def test_a_sequence_that_was_restarted_above_its_rows_is_correct(sandbox):
 async def test_every_sequence_is_reported_at_start_by_status_and_by_doctor(sandbox):
     await put_at(sandbox, a=10, b=1)
     copy = "insert into postroom_{} overriding system value values (1, 0, {})"
-    await sandbox.sql(copy.format("audit", "'', '', '', 0"))
+    await sandbox.sql(copy.format("audit", "'', '', '', 0, 1"))
     await sandbox.sql(copy.format("failure", "1, '', '', '', ''"))
     settings, events = Settings(store=sandbox.stores[0].url, broker="memory://"), []
 

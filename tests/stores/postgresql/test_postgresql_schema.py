@@ -87,7 +87,7 @@ async def test_several_instances_that_start_at_once_migrate_once(sandbox: StoreF
 
     applied = await asyncio.gather(*(store.migrate() for store in stores))
 
-    assert sorted(len(names) for names in applied) == [0, 0, 0, 0, 0, 9]
+    assert sorted(len(names) for names in applied) == [0, 0, 0, 0, 0, 11]
     assert len(await lease(stores[0])) == 64
 
 
@@ -98,7 +98,6 @@ async def test_tables_of_the_first_version_are_upgraded_with_their_messages(
     old, new = await sandbox.store(), await sandbox.store()
     old._migrations = old._migrations[:1]
     await old.migrate()
-    await lease(old)
     await sandbox.put(message("a"))
     with pytest.raises(SchemaMismatch, match="postroom init"):
         await lease(new)
@@ -112,6 +111,8 @@ async def test_tables_of_the_first_version_are_upgraded_with_their_messages(
         "0007_unique_and_schedules",
         "0008_workers",
         "0009_due_order_index",
+        "0010_records",
+        "0011_convert_records",
     ]
 
     lanes = await lease(new)

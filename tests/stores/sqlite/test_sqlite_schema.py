@@ -68,6 +68,8 @@ async def test_the_printed_schema_is_the_migrated_one(tmp_path: Path, prefix: st
         "0006_unique_and_schedules",
         "0007_workers",
         "0008_due_order_index",
+        "0009_records",
+        "0010_convert_records",
     ]
     assert await migrated(by_hand, prefix) == []
 
@@ -95,6 +97,8 @@ async def test_two_prefixes_share_a_file_without_meeting(tmp_path: Path) -> None
         "0006_unique_and_schedules",
         "0007_workers",
         "0008_due_order_index",
+        "0009_records",
+        "0010_convert_records",
     ]
 
 
@@ -112,7 +116,7 @@ async def test_the_file_uses_write_ahead_logging(sqlite_store: SqliteStore) -> N
 async def test_many_may_migrate_at_once(tmp_path: Path) -> None:
     applied = await asyncio.gather(*(migrated(tmp_path / "store.db") for _ in range(8)))
 
-    assert sorted(len(names) for names in applied) == [0] * 7 + [8]
+    assert sorted(len(names) for names in applied) == [0] * 7 + [10]
 
 
 @pytest.mark.soak
@@ -138,7 +142,7 @@ def test_many_processes_may_migrate_at_once(tmp_path: Path) -> None:
     outputs = [process.communicate()[0] for process in processes]
 
     assert [process.returncode for process in processes] == [0] * 4
-    assert sorted(int(output) for output in outputs) == [0, 0, 0, 8]
+    assert sorted(int(output) for output in outputs) == [0, 0, 0, 10]
 
 
 async def test_tables_of_a_newer_version_are_left_alone(sqlite_store: SqliteStore) -> None:
@@ -161,14 +165,14 @@ async def test_tables_of_an_older_version_are_told_with_the_cure(tmp_path: Path)
     store = SqliteStore(tmp_path / "store.db")
     await store.open()
     await store.migrate()
-    later = Migration(version=9, name="0009_more", sql="create table postroom_more (a);\n")
+    later = Migration(version=11, name="0011_more", sql="create table postroom_more (a);\n")
     store._migrations = (*store._migrations, later)
 
     try:
         with pytest.raises(SchemaMismatch, match="postroom init"):
             await store.stats()
-        assert await store.migrate() == ["0009_more"]
-        assert (await store.stats()).schema_version == 9
+        assert await store.migrate() == ["0011_more"]
+        assert (await store.stats()).schema_version == 11
     finally:
         await store.close()
 

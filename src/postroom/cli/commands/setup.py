@@ -222,8 +222,6 @@ async def _migrate(postroom: Postroom, report: Callable[[str], None]) -> dict[st
     store = redacted(postroom.settings.store)
     migrations = list(await postroom.store.migrate())
     outcome = f"applied {', '.join(migrations)}" if migrations else "up to date"
-    if skipped := await postroom.store.pending_migrations():
-        outcome = f"usable, but this role may not apply {', '.join(skipped)}"
     report(f"{store}: {outcome}")
     if note := await alembic(store, postroom.store):
         eprint(f"note: {note.about}: {note.problem}; {note.fix}")

@@ -81,16 +81,15 @@ class Cancellations:
                     await self._read()
                 except StoreUnavailable as error:
                     return Unavailable(error.reason)
-                except StoreError:  # the table is optional, and the heartbeat reports its errors
+                except StoreError:  # the mode `broker` needs no grants
                     self._read_at = time.monotonic()
         return None
 
     async def _read(self) -> None:
         store = self._options.store
         started = time.monotonic()
-        if self._running.are_recorded or await store.may_record_workers():
-            self._actors = await store.cancellations(self._options.name)
-            self.digest = digest_of(self._actors)
+        self._actors = await store.cancellations(self._options.name)
+        self.digest = digest_of(self._actors)
         self._read_at = started
 
     async def watch(self) -> None:

@@ -25,7 +25,6 @@ from postroom.errors import StoreError, StoreUnavailable
 from postroom.message import Entry
 from postroom.relay.server_watch import ServerWatch
 from postroom.store.failover import (
-    PAUSE_ACTOR,
     PAUSE_REASON,
     CommitsLostError,
     HandledOn,
@@ -144,7 +143,7 @@ class ServerFence(ServerWatch):
             await self.require_server(joined)
             self._checked_at[connection] = time.monotonic()
         pause = self._pause.current
-        if pause is not None and pause.actor == PAUSE_ACTOR:
+        if pause is not None and pause.cause == "failover":
             # Storing a delivery would also put it ahead of the lost messages.
             raise StoreUnavailable(PAUSE_REASON)
 

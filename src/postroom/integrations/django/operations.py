@@ -13,7 +13,7 @@ class UpgradeTables(Operation):
     """Upgrades the tables to a version, in the databases that have an outbox.
 
     Its migration needs `atomic = False`, so that PostgreSQL can build indexes concurrently. Going
-    backwards changes nothing, because older releases work with newer tables.
+    backwards changes nothing; docs/upgrading.md says how to return to an older release.
     """
 
     def __init__(self, version: int) -> None:
@@ -38,7 +38,10 @@ class UpgradeTables(Operation):
         if alias not in databases():
             return
         if not schema_editor.collect_sql:
-            upgrade_tables(alias, self.version)
+            try:
+                upgrade_tables(alias, self.version)
+            except PostroomError as error:
+                raise CommandError(str(error)) from error
             return
         for step in tables_of(alias).upgrade(self.version):
             schema_editor.execute(step.sql, None)

@@ -47,12 +47,13 @@ def tables_of(alias: str) -> Tables:
 def upgrade_tables(alias: str, version: int) -> None:
     """Create the tables or upgrade them to this version; skips what is done already."""
     concurrently = not connections[alias].in_atomic_block
+    fetch = partial(_run, alias)
     with _altering(alias):
-        steps = tables_of(alias).upgrade(version, partial(_run, alias), concurrently=concurrently)
+        steps = tables_of(alias).upgrade(version, fetch, concurrently=concurrently)
         while steps and steps[0].transactional:
-            _run(alias, steps.pop(0).sql)
+            steps.pop(0).run(fetch)
     for step in steps:
-        _run(alias, step.sql)
+        step.run(fetch)
 
 
 def drop_tables(alias: str) -> None:

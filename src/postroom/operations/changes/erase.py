@@ -42,7 +42,7 @@ from postroom.operations.sources import Database, Sources
 from postroom.store import Query, Store, pauses_by_route
 from postroom.store.erasing import ERASED, BrokerCopy, KeyRow, Subject
 from postroom.store.external import VERIFIED_ONLY
-from postroom.store.reserved_rows import PruneRecord, notes_id
+from postroom.store.reserved_rows import notes_id
 
 Unsent = Literal["discard", "keep"]
 
@@ -335,12 +335,11 @@ class _ErasureSteps:
         while page := await store.audit_after(number, limit=_BATCH):
             ids.update(*(self.subject.ids_in(record) for _, record in page))
             number = page[-1][0]
-            prunes = (record.detail for _, record in page if record.action == "prune")
-            if not self.archived and any(PruneRecord.of(detail).archived for detail in prunes):
-                self.sources.warn(
-                    "archive_not_searched", "a prune wrote an archive, which may have the key"
-                )
-                self.is_archive_incomplete |= self.archived is not None  # the folder is empty
+        if not self.archived and (await store.pruned()).has_archive:
+            self.sources.warn(
+                "archive_not_searched", "a prune wrote an archive, which may have the key"
+            )
+            self.is_archive_incomplete |= self.archived is not None  # the folder is empty
         failure_ids = frozenset({*ids, *map(notes_id, ids)})
         self.subject = replace(self.subject, ids=frozenset(ids), failure_ids=failure_ids)
 

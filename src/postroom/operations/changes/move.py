@@ -27,7 +27,7 @@ import json
 from collections import Counter
 from dataclasses import dataclass, replace
 
-from postroom.checks.takeovers import MOVE, OLD_CODE, UNFINISHED, WAITS
+from postroom.checks.takeovers import MOVE
 from postroom.message import State
 from postroom.operations.changes.consumer_change import (
     ConsumerChangeResult,
@@ -128,22 +128,24 @@ class Move:
         plan, old, new = self.plan, self.plan.old, self.plan.new
         for side in (new, old):  # their workers go on waiting, and for this move's pause instead
             pause = await side.pause_of(inbox_route(side.name))
-            if pause is not None and pause.reason.startswith(WAITS):
+            if pause is not None and pause.cause == "missing_move":
                 await side.database.store.resume(pause.route, actor=actor, reason="moving")
         earlier = await old.pause_of(inbox_route(old.name))
-        if (
-            earlier
-            and not earlier.reason.startswith((UNFINISHED, WAITS, *OLD_CODE))
-            and not plan.is_repeat
-        ):
+        if earlier and not earlier.is_for_move and not plan.is_repeat:
             await new.database.store.pause(
-                inbox_route(new.name), actor=earlier.actor, reason=earlier.reason
+                inbox_route(new.name),
+                actor=earlier.actor,
+                reason=earlier.reason,
+                cause=earlier.cause,
             )
             text = f"{old.name} was paused, so {new.name} is too, until `postroom resume`"
             plan.sources.warn("paused", text)
         for side in (new, old):
             await side.database.store.pause(
-                inbox_route(side.name), actor=actor, reason=plan.pause_reason
+                inbox_route(side.name),
+                actor=actor,
+                reason=plan.pause_reason,
+                cause="unfinished_move",
             )
         for side in (new, old):  # one may have started since the first check
             await require_stopped(side.database, side.name)
@@ -195,8 +197,7 @@ class Move:
         return sum(queue.dead + (0 if has_only_copies else queue_size(queue)) for queue in queues)
 
     async def _resume(self, actor: str) -> None:
-        ended = self.plan.pause_reason, WAITS, *OLD_CODE
         for side in (self.plan.old, self.plan.new):
             pause = await side.pause_of(inbox_route(side.name))
-            if pause is not None and pause.reason.startswith(ended):
+            if pause is not None and pause.is_for_move:
                 await side.database.store.resume(pause.route, actor=actor, reason="moved")

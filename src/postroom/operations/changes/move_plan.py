@@ -11,7 +11,6 @@ from postroom.broker import ALL_TOPICS, Broker, HasDeadLetters, QueueStatus, Sou
 from postroom.checks.takeovers import (
     GUIDE,
     RETIRE,
-    UNFINISHED,
     PastMove,
     covers,
     history_of,
@@ -328,7 +327,7 @@ async def _earlier_move_at(
 
 
 def _pause_reason(old: Side, new: Side) -> str:
-    return f"{UNFINISHED}; run `postroom move {old.name} {new.name}` again"
+    return f"a move has not finished; run `postroom move {old.name} {new.name}` again"
 
 
 async def _is_resumed(old: Side, new: Side) -> bool:
@@ -336,7 +335,7 @@ async def _is_resumed(old: Side, new: Side) -> bool:
     is_resumed = False
     for side in (old, new):
         pause = await side.pause_of(inbox_route(side.name))
-        if pause is not None and pause.reason.startswith(UNFINISHED):
+        if pause is not None and pause.cause == "unfinished_move":
             if pause.reason != _pause_reason(old, new):
                 fix = "finish that move first, even to undo it"
                 raise InvalidOperation(f"consumer {side.name}: {pause.reason}", fix=fix)

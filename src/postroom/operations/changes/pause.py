@@ -7,7 +7,7 @@ from typing import Literal
 from postroom._internal.arguments import check_arguments
 from postroom._internal.redact import redacted
 from postroom._internal.settings_reader import suggestion
-from postroom.checks.takeovers import START_ANEW, UNFINISHED, WAITS, consumer_detail
+from postroom.checks.takeovers import START_ANEW, consumer_detail
 from postroom.errors import ConsumerNotFound, InvalidOperation, StoreUnavailable
 from postroom.operations.changes.execute import announce, checked_actor, one_line
 from postroom.operations.changes.schedules import cover_pause, find_schedule
@@ -85,7 +85,7 @@ async def change_pause(
 
 async def _end_wait(database: Database, pause: Pause, actor: str) -> None:
     """Record that a waiting consumer starts without a move, or its workers pause it again."""
-    if pause.reason.startswith(WAITS) and (consumer := consumer_of(pause.route)):
+    if pause.cause == "missing_move" and (consumer := consumer_of(pause.route)):
         audit = database.store
         await audit.record(START_ANEW, actor=actor, detail=consumer_detail(consumer), count=1)
 
@@ -95,7 +95,7 @@ async def _resume_warnings(
 ) -> list[Notice]:
     if task is not None:
         return await cover_pause(sources, task, consumer, pause)
-    if pause.reason.startswith(UNFINISHED):
+    if pause.cause == "unfinished_move":
         text = f"its keys may now be handled out of order, because {pause.reason}"
         return [Notice(code="out_of_order", message=text)]
     return []

@@ -28,7 +28,6 @@ from postroom.errors import (
     BrokerUnavailable,
     ConsumerNotFound,
     InvalidOperation,
-    SchemaMismatch,
     StoreUnavailable,
 )
 from postroom.operations.changes.consumer_change import (
@@ -142,11 +141,8 @@ class Retirement:
 
 
 async def scheduled_tasks(database: Database, consumer: str) -> dict[str, ScheduleRecord]:
-    """Return the records of the consumer's periodic tasks by name; none without their table."""
-    try:
-        records = await database.store.schedules()
-    except SchemaMismatch:
-        return {}
+    """Return the records of the consumer's periodic tasks by name."""
+    records = await database.store.schedules()
     return {record.name: record for record in records if record.consumer == consumer}
 
 

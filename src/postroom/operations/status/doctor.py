@@ -359,10 +359,7 @@ class Checker:
             await self._clock.synchronize(store.now)
             connector = await store_checks.replication_status(store, postroom.routes)
             yield store_checks.replication(connector)
-        yield await store_checks.unmigrated(name, store)
         inboxes = await store.inboxes(window=consumer_checks.SETTLED)
-        if consumers or inboxes:
-            yield await store_checks.worker_grants(name, store)
         introduce(postroom, (inbox.consumer for inbox in inboxes))
         for consumer in consumers if self._probe else ():
             mismatch = await consumer_checks.database_mismatch(consumer)

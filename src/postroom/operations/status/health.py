@@ -20,7 +20,7 @@ from postroom.broker import (
 from postroom.checks.broker import missing_queues
 from postroom.checks.finding import CONSUMER_PATH
 from postroom.checks.store import replication
-from postroom.checks.takeovers import OLD_CODE, UNFINISHED, WAITS, covers, takeovers
+from postroom.checks.takeovers import covers, takeovers
 from postroom.consumer import Consumer
 from postroom.message import State
 from postroom.operations.groups import consumer_of_group
@@ -188,8 +188,7 @@ def _pause_findings(part: RouteStatus | ConsumerStatus, *arguments: str) -> Iter
     if (pause := part.operator_pause) is not None:
         about, route = route_title(pause.route), pause.route
         # Its reason has the steps; a resume alone would repeat or reorder messages.
-        is_for_move = pause.reason.startswith((UNFINISHED, WAITS, *OLD_CODE))
-        command = () if is_for_move else ("resume", *arguments)
+        command = () if pause.is_for_move else ("resume", *arguments)
         finding = _problem(
             ProblemCode.OPERATOR_PAUSED, about, paused_by(pause), *command, route=route
         )

@@ -15,7 +15,7 @@ from postroom._internal.clock import span
 from postroom.consumer import Consumer
 from postroom.consumer.scheduler import unfinished_tick
 from postroom.consumer.shared_schedules import FIX, describe, modules_of, other_service
-from postroom.errors import SchemaMismatch, SettingsError
+from postroom.errors import SettingsError, StoreError, StoreUnavailable
 from postroom.message import Entry, State
 from postroom.operations.notices import Notice, paused_by
 from postroom.operations.running import running_messages
@@ -39,10 +39,12 @@ _CAUSES = {
 async def read_schedules(
     store: Store, consumers: Iterable[Consumer]
 ) -> tuple[Sequence[ScheduleRecord], list[StatusFinding]]:
-    """Return the records; without their table, a problem for each consumer that needs it."""
+    """Return the records; without their grant, a problem for each consumer that needs it."""
     try:
         return tuple(await store.schedules()), []
-    except SchemaMismatch as error:
+    except StoreUnavailable:
+        raise
+    except StoreError as error:
         problem = f"its periodic tasks do not run: {error.reason}"
         return (), [
             StatusFinding(

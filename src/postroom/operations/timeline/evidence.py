@@ -164,7 +164,6 @@ async def collect(sources: Sources, message_id: str, *, quick: bool) -> Evidence
     )
     read = partial(_participants, exact=exact)
     users = dict(await sources.optional("the relays and consumers", read))
-    await sources.check_migrations()
     queues = await sources.queues(name for own in users.values() for name in own.consumers)
     named = {broker: by_consumer(postroom, listed) for broker, listed in queues.items()}
     now = await sources.main.store.now()

@@ -8,7 +8,8 @@ from postroom.errors import SettingsError
 from postroom.stores.ddl.mysql import MysqlTables
 from postroom.stores.ddl.postgresql import PostgresqlTables
 from postroom.stores.ddl.sqlite import SqliteTables
-from postroom.stores.ddl.tables import LATEST, Fetch, Step, Tables, table_names
+from postroom.stores.ddl.tables import Fetch, Step, Tables, table_names
+from postroom.stores.sql.queries import LATEST
 
 __all__ = ["LATEST", "Fetch", "Step", "Tables", "table_names", "tables_for"]
 

@@ -1,7 +1,7 @@
 """The steps on MySQL and MariaDB. Each can be repeated, because DDL commits at once."""
 
 import re
-from collections.abc import Sequence
+from collections.abc import Iterator
 
 from postroom.errors import OperationError
 from postroom.stores.ddl.tables import Fetch, Step, Tables, table_names
@@ -35,23 +35,21 @@ class MysqlTables(Tables):
         unsent = f"select count(*) from {self._name('outbox')} where state <> 'sent'"
         return int(fetch(f"{unsent} lock in share mode")[0][0])
 
-    def _upgrade(
+    def _steps(
         self,
-        pending: Sequence[Migration],
+        migration: Migration,
         fetch: Fetch | None,  # noqa: ARG002
         *,
         concurrently: bool,  # noqa: ARG002 - the indexes are part of their tables
-    ) -> list[Step]:
-        migrated = load_queries(_PACKAGE, self._prefix)["migrated"]
-        steps: list[Step] = []
-        for migration in pending:
-            statements = [sql.strip() for sql in _END.split(_COMMENT.sub("", migration.sql))]
-            # The version table comes first: without it, a rerun would not adopt the others.
-            statements.sort(key=lambda sql: f"exists {self._name('schema')} " not in sql)
-            row = record(migration, migrated, now="null")
-            steps += map(Step, filter(None, statements))
-            steps.append(Step(f"{row} on duplicate key update version = version"))
-        return steps
+    ) -> Iterator[Step]:
+        statements = [sql.strip() for sql in _END.split(_COMMENT.sub("", migration.sql))]
+        # The version table comes first: without it, a rerun would not adopt the others.
+        first = f"create table if not exists {self._name('schema')} "
+        statements.sort(key=lambda sql: not sql.startswith(first))
+        yield from map(Step, filter(None, statements))
+        if not migration.converts:
+            row = record(migration, load_queries(_PACKAGE, self._prefix)["migrated"], now="null")
+            yield Step(f"{row} on duplicate key update version = version")
 
     def _drop(self, *, force: bool, checked: bool) -> list[Step]:
         if not (force or checked):

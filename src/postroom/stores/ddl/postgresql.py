@@ -1,7 +1,7 @@
 """The steps on PostgreSQL. A migration is one DO block, which skips itself if it was applied."""
 
 import re
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator
 
 from postroom.stores.ddl.tables import UNSENT, Fetch, Step, Tables, table_names
 from postroom.stores.postgresql.names import MIGRATION_LOCK, Names, identifier, migrations, queries
@@ -43,26 +43,23 @@ class PostgresqlTables(Tables):
     def _lock(self, fetch: Fetch) -> None:
         fetch(f"select 1 from {_LOCK}")
 
-    def _upgrade(
-        self, pending: Sequence[Migration], fetch: Fetch | None, *, concurrently: bool
-    ) -> list[Step]:
-        if concurrently and fetch is not None:
-            concurrently = self._may_be_in_use(fetch)
-        steps: list[Step] = []
-        for migration in pending:
-            if migration.version == 1:
-                steps.append(self._first(migration))
-            elif migration.index is None:
-                steps.append(self._later(migration, migration.sql))
-            elif concurrently:
-                steps += self._build_concurrently(migration, fetch)
-            else:
-                sql = _if_not_exists(migration.blocking_sql)
-                steps.append(self._later(migration, f"{self._drop_invalid(migration)}\n{sql}"))
-        return steps
+    def _steps(
+        self, migration: Migration, fetch: Fetch | None, *, concurrently: bool
+    ) -> Iterator[Step]:
+        if migration.version == 1:
+            yield self._first(migration)
+        elif migration.index is None:
+            yield self._later(migration, migration.sql)
+        elif concurrently:
+            yield from self._build_concurrently(migration, fetch)
+        else:
+            sql = _if_not_exists(migration.blocking_sql)
+            yield self._later(migration, f"{self._drop_invalid(migration)}\n{sql}")
 
-    def _may_be_in_use(self, fetch: Fetch) -> bool:
+    def _builds_concurrently(self, fetch: Fetch | None) -> bool:
         """Return False if the outbox is missing, or this transaction has created or locked it."""
+        if fetch is None:
+            return True
         return self._exists(fetch, "outbox") and not fetch(
             f"select 1 from pg_locks where relation = {self._oid('outbox')} "
             "and pid = pg_backend_pid() and mode = 'AccessExclusiveLock'"
@@ -83,6 +80,8 @@ class PostgresqlTables(Tables):
         return _block(_when(f"not exists ({applied})", f"{sql}\n{self._record(migration)}"))
 
     def _record(self, migration: Migration) -> str:
+        if migration.converts:
+            return ""
         return record(migration, queries(self._names)["migrated"], now="null") + ";"
 
     def _build_concurrently(self, migration: Migration, fetch: Fetch | None) -> Iterator[Step]:

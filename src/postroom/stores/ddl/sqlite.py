@@ -1,8 +1,8 @@
-"""The steps on SQLite. Each can be repeated, because `sqlite3` often commits DDL at once."""
+"""The steps on SQLite. They can be resumed, because `sqlite3` often commits DDL at once."""
 
 import re
 import sqlite3
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator
 
 from postroom.errors import OperationError
 from postroom.stores.ddl.tables import Fetch, Step, Tables, table_names
@@ -11,7 +11,9 @@ from postroom.stores.sql.queries import Migration, load_migrations, load_queries
 
 _PACKAGE = "postroom.stores.sqlite"
 _NOW = "cast(strftime('%s', 'now') as integer) * 1000000"
-_CREATE = re.compile(r"^create (table|index) ", re.MULTILINE)
+_CREATE = re.compile(r"^create (table|index|trigger) ", re.MULTILINE)
+_ADD_COLUMN = re.compile(r"alter table (\w+) add column (\w+)")
+_FIND_COLUMN = r"select 1 from pragma_table_info('\1') where name = '\2'"
 
 
 class SqliteTables(Tables):
@@ -28,19 +30,20 @@ class SqliteTables(Tables):
         if self._exists(fetch, "schema"):
             fetch(f"update {self._name('schema')} set version = version where 0")
 
-    def _upgrade(
+    def _steps(
         self,
-        pending: Sequence[Migration],
-        fetch: Fetch | None,  # noqa: ARG002
+        migration: Migration,
+        fetch: Fetch | None,
         *,
         concurrently: bool,  # noqa: ARG002 - SQLite cannot build an index concurrently
-    ) -> list[Step]:
-        migrated = load_queries(_PACKAGE, self._prefix)["migrated"]
-        steps: list[Step] = []
-        for migration in pending:
-            steps += map(Step, _split(_CREATE.sub(r"create \1 if not exists ", migration.sql)))
-            steps.append(Step(f"{record(migration, migrated, now=_NOW)} on conflict do nothing"))
-        return steps
+    ) -> Iterator[Step]:
+        for sql in _split(_CREATE.sub(r"create \1 if not exists ", migration.sql)):
+            added = _ADD_COLUMN.match(sql)
+            if not (added and fetch and fetch(added.expand(_FIND_COLUMN))):
+                yield Step(sql)
+        if not migration.converts:
+            row = record(migration, load_queries(_PACKAGE, self._prefix)["migrated"], now=_NOW)
+            yield Step(f"{row} on conflict do nothing")
 
     def _drop(self, *, force: bool, checked: bool) -> list[Step]:
         if not (force or checked):

@@ -1,27 +1,16 @@
-"""The versions that can be pinned, and the steps that are the same on every database."""
+"""The steps that are the same on every database."""
 
 from abc import ABC, abstractmethod
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass
-from functools import lru_cache
+from functools import lru_cache, partial
 from typing import Any
 
+from postroom.connections.at_once import at_once
 from postroom.errors import OperationError, SchemaMismatch, SettingsError
 from postroom.stores.sql.drift import expected_tables
-from postroom.stores.sql.queries import Migration, load_migrations
-
-VERSIONS = {
-    2: {"postgresql": 2, "sqlite": 1, "mysql": 1},
-    3: {"postgresql": 3, "sqlite": 2, "mysql": 1},
-    4: {"postgresql": 4, "sqlite": 3, "mysql": 1},
-    5: {"postgresql": 5, "sqlite": 4, "mysql": 2},
-    6: {"postgresql": 6, "sqlite": 5, "mysql": 3},
-    7: {"postgresql": 7, "sqlite": 6, "mysql": 4},
-    8: {"postgresql": 8, "sqlite": 7, "mysql": 5},
-    9: {"postgresql": 9, "sqlite": 8, "mysql": 5},
-}
-"""The last migration of each database in each version, so that one revision serves all."""
-LATEST = max(VERSIONS)
+from postroom.stores.sql.queries import LATEST, VERSIONS, Migration, load_migrations
+from postroom.stores.upgrade import PlainSql, convert, require_stopped
 
 UNSENT = (
     "messages that are unsent, unhandled or dead; deliver or discard them first, "
@@ -34,11 +23,19 @@ Fetch = Callable[[str], Sequence[Sequence[Any]]]
 
 @dataclass(frozen=True, slots=True)
 class Step:
-    """One statement, without a closing semicolon."""
+    """One statement without a closing semicolon, or an action that needs a connection."""
 
-    sql: str
+    sql: str = ""
     transactional: bool = True
     """False if earlier steps must be committed first, and this one must run in autocommit mode."""
+    action: Callable[[Fetch], None] | None = None
+
+    def run(self, fetch: Fetch) -> None:
+        """Run it on a connection."""
+        if self.action is None:
+            fetch(self.sql)
+        else:
+            self.action(fetch)
 
 
 @lru_cache(maxsize=128)
@@ -51,7 +48,8 @@ class Tables(ABC):
     """Postroom's tables in one database or schema.
 
     With `fetch`, a method reads the database and returns only the steps that are needed. Without,
-    it returns a script that works whichever version the database has.
+    it returns a script that works whichever version the database has; `postroom init` must then
+    convert the records of older releases.
     """
 
     def __init__(self, database: str, prefix: str, migrations: Sequence[Migration]) -> None:
@@ -76,7 +74,16 @@ class Tables(ABC):
         applied = 0 if fetch is None else self._applied(fetch)
         last = VERSIONS[version][self._database]
         pending = [one for one in self._migrations if applied < one.version <= last]
-        return self._upgrade(pending, fetch, concurrently=concurrently)
+        concurrently = concurrently and self._builds_concurrently(fetch)
+        steps: list[Step] = []
+        for migration in pending:
+            if fetch is not None and migration.stops_older_processes:
+                steps.append(Step(action=self._require_stopped))
+            steps += self._steps(migration, fetch, concurrently=concurrently)
+            if fetch is not None and migration.converts:
+                action = partial(self._convert, migration)
+                steps.append(Step(action=action, transactional=not concurrently))
+        return steps
 
     def drop(self, fetch: Fetch | None = None, *, force: bool = False) -> list[Step]:
         """Return the steps that drop everything that any version creates, except the schema.
@@ -95,6 +102,25 @@ class Tables(ABC):
             if not force and self._exists(fetch, "outbox") and (count := self._unsent(fetch)):
                 raise OperationError(f"{self._name('outbox')} has {count} {UNSENT}")
         return self._drop(force=force, checked=fetch is not None)
+
+    def _require_stopped(self, fetch: Fetch) -> None:
+        # Another process may have applied the migration since the steps were chosen.
+        applied = self._migrations[: self._applied(fetch)]
+        if not any(one.stops_older_processes for one in applied):
+            at_once(require_stopped(self._plain_sql(fetch)))
+
+    def _convert(self, migration: Migration, fetch: Fetch) -> None:
+        at_once(convert(self._plain_sql(fetch), migration))
+
+    def _plain_sql(self, fetch: Fetch) -> PlainSql:
+        async def run(sql: str) -> Sequence[Sequence[Any]]:
+            return fetch(sql)
+
+        return PlainSql(self._database, self._name, run)
+
+    def _builds_concurrently(self, fetch: Fetch | None) -> bool:  # noqa: ARG002
+        """Return whether long steps can and should run outside the caller's transaction."""
+        return False
 
     def _applied(self, fetch: Fetch) -> int:
         self._lock(fetch)
@@ -125,9 +151,9 @@ class Tables(ABC):
         """Keep other migrations out until the transaction ends."""
 
     @abstractmethod
-    def _upgrade(
-        self, pending: Sequence[Migration], fetch: Fetch | None, *, concurrently: bool
-    ) -> list[Step]: ...
+    def _steps(
+        self, migration: Migration, fetch: Fetch | None, *, concurrently: bool
+    ) -> Iterable[Step]: ...
 
     @abstractmethod
     def _drop(self, *, force: bool, checked: bool) -> list[Step]: ...

@@ -9,7 +9,6 @@ from postroom.errors import InvalidMessage
 from postroom.message import Entry, Message, State
 from postroom.store import Addressed, Kept, inbox_route
 from postroom.store.lane import lane_of
-from postroom.store.reserved_rows import retention_key
 from postroom.stores.memory.tables import Mark, Starts, Tables, Version, applied
 
 
@@ -27,6 +26,7 @@ class Changes:
     unmarked: set[Mark] = field(default_factory=set)
     starts: dict[Mark, Starts] = field(default_factory=dict)
     versions: dict[Mark, Version] = field(default_factory=dict)
+    retentions: dict[str, timedelta] = field(default_factory=dict)
     claims: dict[bytes, datetime] = field(default_factory=dict)
     debounces: dict[bytes, tuple[str, datetime]] = field(default_factory=dict)
 
@@ -40,6 +40,7 @@ class Changes:
             unmarked=set(self.unmarked),
             starts=dict(self.starts),
             versions=dict(self.versions),
+            retentions=dict(self.retentions),
             claims=dict(self.claims),
             debounces=dict(self.debounces),
         )
@@ -60,6 +61,7 @@ class Changes:
         self.tables.inbox.update(self.marks)
         self.tables.starts.update(self.starts)
         self.tables.versions.update(self.versions)
+        self.tables.retentions.update(self.retentions)
         self.tables.claims.update(self.claims)
         self.tables.debounces.update(self.debounces)
 
@@ -186,10 +188,9 @@ class Changes:
             )
         return int(rises)
 
-    def retain(self, consumer: str, micros: int) -> int:
+    def retain(self, consumer: str, retention: timedelta) -> int:
         """Record the consumer's inbox retention."""
-        record = Version(number=micros, gapless=True, at=self.clock.now())
-        self.versions[retention_key(consumer)] = record
+        self.retentions[consumer] = retention
         return 1
 
     def has_row(self, route: str, message_id: str) -> int:

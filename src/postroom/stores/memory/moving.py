@@ -9,7 +9,7 @@ from postroom._internal.clock import from_micros, to_micros
 from postroom.message import Entry
 from postroom.store import Kept, consumer_of
 from postroom.store.moving import InboxRow, VersionRow
-from postroom.store.reserved_rows import all_workers, bucket_key, retention_key
+from postroom.store.reserved_rows import all_workers
 from postroom.stores.memory.tables import Mark, Tables, Version, is_before
 from postroom.stores.rows import digest
 
@@ -137,8 +137,8 @@ class MemoryConsumerTables:
         with self.mutex:
             for message_id in self._of(tables.starts, consumer):
                 del tables.starts[consumer, message_id]
-            for key in (retention_key(consumer), bucket_key(consumer)):
-                tables.versions.pop(key, None)
+            tables.retentions.pop(consumer, None)
+            tables.reserved_until.pop(consumer, None)
             tables.server_records.pop(consumer, None)
             for name in (*workers, all_workers(consumer)):
                 tables.workers.pop(name, None)

@@ -4,7 +4,6 @@ from collections.abc import Callable, Collection, Mapping, Sequence
 from dataclasses import dataclass, field
 from datetime import datetime, timedelta
 
-from postroom._internal.clock import span_micros
 from postroom.message import Message
 from postroom.store import NO_KEYS, Addressed, Kept
 from postroom.store.lane import Lane
@@ -108,8 +107,7 @@ class MemoryWriter(NeutralStore):
 
     def retain(self, consumer: str, retention: timedelta) -> Statement:
         """Return the statement that records the consumer's inbox retention."""
-        micros = span_micros(retention)
-        return _statement("retain", lambda changes: changes.retain(consumer, micros))
+        return _statement("retain", lambda changes: changes.retain(consumer, retention))
 
     def owned(self, lane: Lane) -> Statement:
         """Return the statement that counts 1 if the lane still has this epoch."""

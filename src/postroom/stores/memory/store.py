@@ -16,6 +16,7 @@ from postroom.store import (
     Failure,
     InboxStatus,
     Kept,
+    Pruned,
     Query,
     RelayStatus,
     Stats,
@@ -29,11 +30,11 @@ from postroom.store.cancellations import clear_before_replay
 from postroom.store.debouncing import QueuedRow
 from postroom.store.erasing import KeyRow, Subject, Trace
 from postroom.store.failover import PAUSE_ACTOR, PAUSE_REASON, ServerRecord, unrecorded_change
-from postroom.store.lane import Lane, Lease, Load, Pause
+from postroom.store.lane import Lane, Lease, Load, Pause, PauseCause
 from postroom.store.moving import ConsumerTables
 from postroom.store.outcome import Settled
 from postroom.store.reconciling import SentRow
-from postroom.store.reserved_rows import PruneRecord, all_workers, bucket_key, retention_key
+from postroom.store.reserved_rows import all_workers
 from postroom.store.tasks import ScheduleRecord, hooks_of, skip_detail
 from postroom.store.workers import HandOver, Worker, fingerprint, running_in
 from postroom.stores import worker_records
@@ -57,7 +58,6 @@ from postroom.stores.memory.stats import activity_of, stats_of
 from postroom.stores.memory.tables import (
     Key,
     Tables,
-    Version,
     applied,
     is_before,
     key_of,
@@ -332,7 +332,7 @@ class MemoryStore(MemoryBrowsing):
         with self._mutex:
             return list(map(SentRow.of, self._tables.matching(query, states, limit)))
 
-    async def first_seqs(self, seqs: Sequence[int]) -> Mapping[int, int] | None:
+    async def first_seqs(self, seqs: Sequence[int]) -> Mapping[int, int]:
         """Return the first seq of those rows that were moved; None if that cannot be read."""
         with self._mutex:
             moved = self._tables.first_seqs
@@ -501,22 +501,18 @@ class MemoryStore(MemoryBrowsing):
 
     async def retention_of(self, consumer: str) -> timedelta | None:
         """Return the consumer's recorded inbox retention."""
-        with self._mutex:
-            record = self._tables.versions.get(retention_key(consumer))
-        return None if record is None else timedelta(microseconds=record.number)
+        return self._tables.retentions.get(consumer)
 
     async def take_tokens(
         self, consumer: str, *, interval: timedelta, burst: int, wanted: int
     ) -> tuple[int, timedelta]:
         """Reserve tokens of the consumer's rate limit; return their number and the first delay."""
-        key, step = bucket_key(consumer), span_micros(interval)
+        reserved, step = self._tables.reserved_until, span_micros(interval)
         with self._mutex:
-            now, bucket = self._clock.now(), self._tables.versions.get(key)
-            last = 0 if bucket is None else bucket.number
-            tokens, delay, last = reserve(
-                last, to_micros(now), interval=step, burst=burst, wanted=wanted
+            now = to_micros(self._clock.now())
+            tokens, delay, reserved[consumer] = reserve(
+                reserved.get(consumer, 0), now, interval=step, burst=burst, wanted=wanted
             )
-            self._tables.versions[key] = Version(number=last, gapless=True, at=now)
         return tokens, timedelta(microseconds=delay)
 
     async def prune(
@@ -537,22 +533,28 @@ class MemoryStore(MemoryBrowsing):
                 if row.state is State.SENT and is_before(row.settled_at, sent_before)
             ]
             marks = inboxes.outdated(self._tables.inbox, cutoffs)
-            versions = len(self._tables.versions)
             if not dry_run:
                 for row in sent:
                     self._tables.remove(row)
                 for mark in marks:
                     del self._tables.inbox[mark]
-                self._tables.forget_before(cutoffs.of_consumer)
+                names = self._tables.forget_before(cutoffs.of_consumer)
+                names.update(consumer for consumer, _ in marks)
+                by_consumer = {name: cutoffs.of_consumer(name) for name in names}
+                self._tables.record_prune(sent_before if sent else None, by_consumer)
                 self._tables.prune_failures(sent_before)
                 now, claims = self._clock.now(), self._tables.claims
                 self._tables.claims = {digest: end for digest, end in claims.items() if end > now}
                 self._tables.debounces = {
                     digest: call for digest, call in self._tables.debounces.items() if call[1] > now
                 }
-                if sent or marks or len(self._tables.versions) < versions:
-                    self._audit("prune", actor, cutoffs.record.detail, len(sent) + len(marks))
+                if sent or names:
+                    self._audit("prune", actor, cutoffs.detail, len(sent) + len(marks))
         return len(sent), len(marks)
+
+    async def pruned(self) -> Pruned:
+        """Return the latest cutoffs of the prunes that have deleted something."""
+        return self._tables.pruned
 
     async def prune_rows(self, seqs: Sequence[int], *, before: datetime, actor: str) -> int:
         """Delete these rows if they were sent before then, and the failures of that age."""
@@ -564,7 +566,10 @@ class MemoryStore(MemoryBrowsing):
             for row in old:
                 self._tables.remove(row)
             self._tables.prune_failures(before)
-            detail = PruneRecord(sent_before=before, archived=True).detail
+            if old:
+                self._tables.record_prune(before, {})
+                self._tables.pruned = replace(self._tables.pruned, has_archive=True)
+            detail = f"sent before {before.isoformat()}, archived"
             return self._acted("prune", actor, detail, len(old), dry_run=False)
 
     async def restore(self, rows: Sequence[Entry], *, actor: str) -> int:
@@ -584,9 +589,11 @@ class MemoryStore(MemoryBrowsing):
         with self._mutex:
             self._acted(action, actor, detail, count, dry_run=False)
 
-    async def pause(self, route: str, *, actor: str, reason: str) -> bool:
+    async def pause(
+        self, route: str, *, actor: str, reason: str, cause: PauseCause = "operator"
+    ) -> bool:
         """Record a pause; return False if the route has one."""
-        pause = Pause(route=route, since=self._clock.now(), actor=actor, reason=reason)
+        pause = Pause(route=route, since=self._clock.now(), actor=actor, reason=reason, cause=cause)
         with self._mutex:
             changed = self._tables.pauses.setdefault(route, pause) is pause
             self._acted("pause", actor, pause_detail(route, reason), int(changed), dry_run=False)
@@ -621,7 +628,9 @@ class MemoryStore(MemoryBrowsing):
             if recorded is None or replaced is not None:
                 records[consumer] = ServerRecord(server, replaced, self._clock.now())
         if pause and replaced is not None:
-            await self.pause(inbox_route(consumer), actor=PAUSE_ACTOR, reason=PAUSE_REASON)
+            await self.pause(
+                inbox_route(consumer), actor=PAUSE_ACTOR, reason=PAUSE_REASON, cause="failover"
+            )
         return replaced or previous
 
     async def server_records(self) -> Sequence[ServerRecord]:
@@ -652,10 +661,6 @@ class MemoryStore(MemoryBrowsing):
         return True
 
     # Workers
-
-    async def may_record_workers(self) -> bool:
-        """Return True: there is no schema."""
-        return True
 
     async def record_worker(self, worker: Worker, *, forget: Collection[str]) -> Mapping[str, str]:
         """Write a heartbeat and delete the named workers; return who has cancelled its attempts."""

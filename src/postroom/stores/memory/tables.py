@@ -1,8 +1,8 @@
 """Hold the memory store's tables, and decide which rows block which."""
 
-from collections.abc import Callable, Collection, Sequence
+from collections.abc import Callable, Collection, Mapping, Sequence
 from dataclasses import dataclass, replace
-from datetime import datetime
+from datetime import datetime, timedelta
 from functools import partial
 from itertools import islice
 from typing import assert_never
@@ -10,7 +10,7 @@ from typing import assert_never
 from postroom._internal.clock import to_micros
 from postroom.errors import StoreUnavailable
 from postroom.message import Entry, Message, State
-from postroom.store import IDENTIFIED_AGAIN, AuditRecord, Failure, Query, consumer_of
+from postroom.store import IDENTIFIED_AGAIN, AuditRecord, Failure, Pruned, Query, consumer_of
 from postroom.store.failover import CommitsLostError, HandledOn, OtherServerError, ServerRecord
 from postroom.store.lane import Lane, Pause, lane_of
 from postroom.store.outcome import Dead, Outcome, Retry, Sent
@@ -68,6 +68,10 @@ class Tables:
         self.lanes: dict[LaneId, LaneRow] = {}
         self.relays: dict[str, Heartbeat] = {}
         self.pauses: dict[str, Pause] = {}
+        self.pruned = Pruned()
+        self.retentions: dict[str, timedelta] = {}
+        self.reserved_until: dict[str, int] = {}
+        """By consumer: the time of the last token of its rate limit."""
         self.audit: list[AuditRecord] = []
         self.failures: dict[str, list[Failure]] = {}
         """By message id."""
@@ -270,14 +274,24 @@ class Tables:
         """Return the consumer and time of each version that can be pruned."""
         return [(name, row.at) for (name, _), row in self.versions.items() if not row.gapless]
 
-    def forget_before(self, cutoff_of: Callable[[str], datetime | None]) -> None:
-        """Delete start counts and versions before their consumer's cutoff, except gapless ones."""
+    def forget_before(self, cutoff_of: Callable[[str], datetime | None]) -> set[str]:
+        """Delete old start counts and versions, except gapless ones; return who lost versions."""
+        consumers = set()
         for mark, starts in list(self.starts.items()):
             if is_before(starts.at, cutoff_of(mark[0])):
                 del self.starts[mark]
         for mark, version in list(self.versions.items()):
             if not version.gapless and is_before(version.at, cutoff_of(mark[0])):
                 del self.versions[mark]
+                consumers.add(mark[0])
+        return consumers
+
+    def record_prune(self, sent: datetime | None, inboxes: Mapping[str, datetime | None]) -> None:
+        """Keep the later of each cutoff and the recorded one."""
+        cutoffs = dict(self.pruned.inbox_before)
+        cutoffs |= {name: max(at, cutoffs.get(name, at)) for name, at in inboxes.items() if at}
+        sent = max(filter(None, (sent, self.pruned.sent_before)), default=None)
+        self.pruned = replace(self.pruned, sent_before=sent, inbox_before=cutoffs)
 
     def add_failure(self, failure: Failure, *, kept: int) -> None:
         """Add a failure, and keep only the last ones of its message and route."""

@@ -23,7 +23,8 @@ async def find_drift(tx: Transaction, migrations: Iterable[Migration]) -> list[P
     for table, body in _TABLE.findall(sql):
         if columns := await tx.rows("catalog-columns", name=table):
             indexes = dict(await tx.rows("catalog-indexes", name=table))
-            problems += _columns(table, body, columns)
+            added = re.findall(rf"^alter table {table} add (.*)", sql, re.MULTILINE)
+            problems += _columns(table, "\n    ".join([body, *added]), columns)
             problems += [
                 Problem(
                     problem=f"the index {name} of {table} is missing, disabled or changed, "

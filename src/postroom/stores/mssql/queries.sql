@@ -245,7 +245,10 @@ where {one-key}
     and :version = case when version is null then :first when version < :version then version + 1 end;
 
 -- name: retain
-update postroom_version set version = :version, gapless = 1 where {one-key};
+update postroom_retention with (updlock, holdlock) set retention = :retention
+where consumer = :consumer;
+if @@rowcount = 0
+    insert into postroom_retention (consumer, retention) values (:consumer, :retention);
 
 -- name: has-epoch
 select 1 from postroom_lane with (readcommitted)
@@ -297,7 +300,8 @@ select 1 from postroom_schema with (updlock, rowlock) where version = 1;
 update postroom_relay set seen_at = {now}, lease = :lease, suspected_at = null, routes = :routes
 where name = :name;
 if @@rowcount = 0
-    insert into postroom_relay (name, seen_at, lease, routes) values (:name, {now}, :lease, :routes);
+    insert into postroom_relay (name, seen_at, lease, routes, schema_version)
+    values (:name, {now}, :lease, :routes, {schema-version});
 
 -- name: one-lane
 route = :route and number = :number;
@@ -547,8 +551,8 @@ insert into postroom_inbox (message_key, consumer, message_id, handled_at)
 select :message_key, :consumer, :message_id, {now} where not exists ({seen-after-waiting});
 
 -- name: record
-insert into postroom_audit (at, actor, action, detail, count) output inserted.number
-values ({now}, :actor, :action, :detail, :count);
+insert into postroom_audit (at, actor, action, detail, count, schema_version) output inserted.number
+values ({now}, :actor, :action, :detail, :count, {schema-version});
 
 -- name: records
 select top (:limit) at, actor, action, detail, count from postroom_audit order by number desc;
@@ -614,9 +618,6 @@ charindex(
     convert(varchar(8000), :header_text, 2),
     convert(varchar(max), entry.headers, 2) collate Latin1_General_BIN2
 ) > 0;
-
--- name: has-key-index
-select 1;
 
 -- name: unsent-routes
 select route from {by-state}
@@ -729,10 +730,9 @@ select top (:limit) number, at, actor, action, detail, count from postroom_audit
 where number > :number order by number;
 
 -- name: lock-bucket
-insert into postroom_version (key_hash, consumer, [key], version, gapless, changed_at)
-select :key_hash, :consumer, :key, 0, 1, {now}
+insert into postroom_rate_limit (consumer, reserved_until) select :consumer, 0
 where not exists (
-    select 1 from postroom_version with ({seek-version}, updlock, holdlock) where {one-key}
+    select 1 from postroom_rate_limit with (updlock, holdlock) where consumer = :consumer
 );
 
 -- name: handled-by
@@ -750,29 +750,6 @@ select iif(cast(@@servername as varchar(512)) = cast(:server as varchar(512)), 1
 
 -- name: read-only-database
 select 1 where cast(databasepropertyex(db_name(), N'Updateability') as varchar(16)) = 'READ_ONLY';
-
--- name: may-read-servers
-select iif(object_id(N'postroom_server', N'U') is null, 0, 1)
-    * has_perms_by_name(N'postroom_server', N'OBJECT', N'SELECT');
-
--- name: may-change-servers
-{may-read-servers} * has_perms_by_name(N'postroom_server', N'OBJECT', N'INSERT')
-    * has_perms_by_name(N'postroom_server', N'OBJECT', N'UPDATE');
-
--- name: may-read-schedules
-select iif(object_id(N'postroom_schedule', N'U') is null, 0, 1)
-    * has_perms_by_name(N'postroom_schedule', N'OBJECT', N'SELECT');
-
--- name: may-read-workers
-select iif(object_id(N'postroom_worker', N'U') is null, 0, 1)
-    * has_perms_by_name(N'postroom_worker', N'OBJECT', N'SELECT');
-
--- name: may-change-workers
-{may-read-workers} * has_perms_by_name(N'postroom_worker', N'OBJECT', N'INSERT')
-    * has_perms_by_name(N'postroom_worker', N'OBJECT', N'UPDATE')
-    * has_perms_by_name(N'postroom_worker', N'OBJECT', N'DELETE')
-    * has_perms_by_name(N'postroom_cancel', N'OBJECT', N'SELECT')
-    * has_perms_by_name(N'postroom_cancel', N'OBJECT', N'DELETE');
 
 -- name: reidentify
 update entry
@@ -794,28 +771,12 @@ update entry set {as-waiting} from {chosen-to-change};
 -- name: still-handed-over
 {has-row} and state = 'waiting' and error = :error;
 
--- name: may-read-positions
-select iif(object_id(N'postroom_position', N'U') is null, 0, 1)
-    * has_perms_by_name(N'postroom_position', N'OBJECT', N'SELECT');
-
--- name: may-change-positions
-{may-read-positions} * has_perms_by_name(N'postroom_position', N'OBJECT', N'INSERT')
-    * has_perms_by_name(N'postroom_position', N'OBJECT', N'DELETE');
-
 -- name: add-positions
 insert into postroom_position (seq, first_seq)
 select seq, first_seq from openjson(:pairs) with (seq bigint '$[0]', first_seq bigint '$[1]') as given;
 
 -- name: delete-positions
 delete entry from postroom_position as entry where {where-seqs};
-
--- name: has-failures
-select 1;
-
--- name: may-prune-claims
-select iif(object_id(N'postroom_unique', N'U') is null, 0, 1)
-    * has_perms_by_name(N'postroom_unique', N'OBJECT', N'SELECT')
-    * has_perms_by_name(N'postroom_unique', N'OBJECT', N'DELETE');
 
 -- name: find-prune-claims
 -- Waiting for a claim that is being renewed could deadlock with its transaction.
@@ -829,11 +790,6 @@ join postroom_unique as held with (forceseek, index(postroom_unique_pk), {skip-l
     on held.digest = convert(binary(32), old.digest, 2)
 where held.expires_at <= {now};
 
--- name: may-prune-debounces
-select iif(object_id(N'postroom_debounce', N'U') is null, 0, 1)
-    * has_perms_by_name(N'postroom_debounce', N'OBJECT', N'SELECT')
-    * has_perms_by_name(N'postroom_debounce', N'OBJECT', N'DELETE');
-
 -- name: find-prune-debounces
 select top (:limit) expires_at, digest from postroom_debounce with (index(by_time), {skip-locked})
 where expires_at >= :after and expires_at <= {now} order by expires_at;
@@ -843,9 +799,6 @@ delete held from openjson(:found) with (digest varchar(64) '$[1]') as old
 join postroom_debounce as held with (forceseek, index(postroom_debounce_pk), {skip-locked})
     on held.digest = convert(binary(32), old.digest, 2)
 where held.expires_at <= {now};
-
--- name: may-prune-failures
-select 1;
 
 -- name: record-failure
 insert into postroom_failure (failed_at, attempt, message_key, route, outcome, error)

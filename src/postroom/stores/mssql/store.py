@@ -18,7 +18,6 @@ from collections.abc import Collection, Sequence
 from functools import partial
 
 from postroom._internal.logs import get_logger
-from postroom.connections import mssql_errors
 from postroom.diagnostics import Problem
 from postroom.message import Entry
 from postroom.store.lane import Lane
@@ -33,7 +32,6 @@ from postroom.stores.sql import migrations, sequences
 
 _PACKAGE = "postroom.stores.mssql"
 _log = get_logger(_PACKAGE)
-_CREATE_DENIED = 262
 
 
 class MssqlStore(PollingStore):
@@ -66,9 +64,6 @@ class MssqlStore(PollingStore):
                 "docs/drivers/mssql.md shows how to test it on yours"
             )
         await super().open()
-
-    def _is_denial(self, error: BaseException) -> bool:
-        return mssql_errors.number(error) == _CREATE_DENIED
 
     def schema(self) -> str:
         """Return the SQL of all migrations, to be run manually."""

@@ -20,6 +20,7 @@ _COLUMN = re.compile(
     r"^    (?!primary |unique |key |check )`?(\w+)`? (\S+?),?(?: (.*))?$", re.MULTILINE
 )
 _KEY = re.compile(r"^    ((primary key|unique key|key) ?(\w*) \((.*)\))", re.MULTILINE)
+_ADDED_COLUMN = re.compile(r"alter table (\w+) add column (\w+ [\w()]+)")
 _DISPLAY_WIDTH = re.compile(r"(?<=int)\(\d+\)")
 _NAMED = 10
 """The most tables of the application that a problem names."""
@@ -27,7 +28,10 @@ _NAMED = 10
 
 async def find_drift(tx: Transaction, migrations: Iterable[Migration]) -> list[Problem]:
     """Return what is missing or changed. Added columns and indexes are allowed."""
-    expected = dict(_TABLE.findall("\n".join(one.sql for one in migrations)))
+    sql = "\n".join(one.sql for one in migrations)
+    expected = dict(_TABLE.findall(sql))
+    for name, column in _ADDED_COLUMN.findall(sql):
+        expected[name] += f"    {column}\n"
     tables = await tx.rows("catalog-tables")
     problems = list(_engines(tables, expected))
     for name, body in expected.items():

@@ -234,7 +234,8 @@ where {one-key}
     and :version = case when version is null then :first when version < :version then version + 1 end;
 
 -- name: retain
-update postroom_version force index (primary) set version = :version, gapless = 1 where {one-key};
+insert into postroom_retention (consumer, retention) values (unhex(:consumer), :retention)
+on duplicate key update retention = :retention;
 
 -- name: has-epoch
 select 1 from postroom_lane
@@ -269,14 +270,6 @@ select false
     ) > 0 */
 from (select substring_index(:server, ' ', -1) as last_word) as given;
 
--- name: may-read-servers
-select count(*) from information_schema.columns
-where table_schema = database() and table_name = 'postroom_server'
-    and find_in_set('select', privileges);
-
--- name: may-change-servers
-{may-read-servers} and find_in_set('insert', privileges) and find_in_set('update', privileges);
-
 -- name: here
 select 1 from postroom_schema
 where version = 1 and applied_at = :created and cast(database() as binary) = unhex(:database);
@@ -294,16 +287,18 @@ select count(*) from information_schema.tables where table_schema = database() a
 {table-named} = 'alembic_version';
 
 -- name: lock-leases
-insert into postroom_relay (name, seen_at, lease, routes) values ({lease-lock-name}, 0, 0, '{}')
+-- Renewals take turns by locking the row without a name.
+insert into postroom_relay (name, seen_at, lease, routes, schema_version)
+values ('', 0, 0, '{}', {schema-version})
 on duplicate key update lease = lease;
 
 -- name: relays
 select name, seen_at, lease, suspected_at, routes, {now} from postroom_relay
-where {is-relay} order by name;
+where name <> '' order by name;
 
 -- name: renew
-insert into postroom_relay (name, seen_at, lease, suspected_at, routes)
-values (:name, {now}, :lease, null, :routes)
+insert into postroom_relay (name, seen_at, lease, suspected_at, routes, schema_version)
+values (:name, {now}, :lease, null, :routes, {schema-version})
 on duplicate key update seen_at = {now}, lease = :lease, suspected_at = null, routes = :routes;
 
 -- name: lane-list
@@ -550,11 +545,12 @@ delete from postroom_outbox where seq = :seq and state = 'dead';
 insert into postroom_outbox (id, route, lane, type, topic, payload) values;
 
 -- name: new-seqs-row
-({temporary-id}, :number, 0, '', '', '');
+-- No UTF-8 text starts with 0xFF, so no message has such an id.
+(concat(0xFF, connection_id()), :number, 0, '', '', '');
 
 -- name: new-seqs-taken
 select seq from postroom_outbox force index (primary)
-where id = {temporary-id} order by seq;
+where id = concat(0xFF, connection_id()) order by seq;
 
 -- name: lock-rows
 select entry.state from {chosen} for update;
@@ -596,8 +592,8 @@ values (:consumer, :message_key, :message_id, {now})
 on duplicate key update nonce = nonce;
 
 -- name: record
-insert into postroom_audit (at, actor, action, detail, count)
-values ({now}, :actor, :action, :detail, :count);
+insert into postroom_audit (at, actor, action, detail, count, schema_version)
+values ({now}, :actor, :action, :detail, :count, {schema-version});
 
 -- name: index-unsent
 -- The optimizer would follow the order of `by_seq`, through all sent rows.
@@ -635,9 +631,6 @@ concat(entry.state) = :state_filter;
 
 -- name: where-header_text
 locate(:header_text, entry.headers) > 0;
-
--- name: has-key-index
-select 1;
 
 -- name: unsent-routes
 select route from {by-state}
@@ -700,30 +693,11 @@ select message_key from postroom_inbox force index (primary)
 where consumer = :consumer and message_key in :keys;
 
 -- name: lock-bucket
-insert into postroom_version (consumer, key_hash, `key`, version, gapless, changed_at)
-values (:consumer, :key_hash, :key, 0, 1, {now})
-on duplicate key update gapless = 1;
+insert into postroom_rate_limit (consumer, reserved_until) values (:consumer, 0)
+on duplicate key update reserved_until = reserved_until;
 
 -- name: handled-by
 select consumer, handled_at from postroom_inbox where message_key = :message_key;
-
--- name: may-read-schedules
-select count(*) from information_schema.columns
-where table_schema = database() and table_name = 'postroom_schedule'
-    and find_in_set('select', privileges);
-
--- name: may-read-workers
-select count(*) from information_schema.columns
-where table_schema = database() and table_name = 'postroom_worker'
-    and find_in_set('select', privileges);
-
--- name: may-change-workers
--- The catalog lists no DELETE privilege here; a heartbeat that needs it reports its absence.
-select ({may-read-workers} and find_in_set('insert', privileges)
-    and find_in_set('update', privileges)) * count(*)
-from information_schema.columns
-where table_schema = database() and table_name = 'postroom_cancel'
-    and find_in_set('select', privileges);
 
 -- name: reidentify
 update postroom_outbox force index (by_seq)
@@ -743,14 +717,6 @@ update postroom_outbox force index (by_seq) set {as-waiting} where seq in :seqs;
 -- name: still-handed-over
 {has-row} and state = 'waiting' and cast(error as binary) = unhex(:error);
 
--- name: may-read-positions
-select count(*) from information_schema.columns
-where table_schema = database() and table_name = 'postroom_position'
-    and find_in_set('select', privileges);
-
--- name: may-change-positions
-{may-read-positions} and find_in_set('insert', privileges);
-
 -- name: add-positions
 insert into postroom_position (seq, first_seq)
 select seq, first_seq
@@ -759,12 +725,6 @@ from json_table(:pairs, '$[*]' columns (seq bigint path '$[0]', first_seq bigint
 -- name: delete-positions
 delete moved from json_table(:seqs, '$[*]' columns (seq bigint path '$')) as given
 straight_join postroom_position as moved force index (primary) on moved.seq = given.seq;
-
--- name: has-failures
-select 1;
-
--- name: may-prune-claims
-{table-named} = 'postroom_unique';
 
 -- name: find-prune-claims
 -- Waiting for a claim that is being renewed could deadlock with its transaction.
@@ -776,9 +736,6 @@ order by expires_at limit :limit for update skip locked;
 delete claim from json_table(:found, '$[*]' columns (digest char(64) path '$[1]')) as old
 straight_join postroom_unique as claim force index (primary) on claim.digest = unhex(old.digest);
 
--- name: may-prune-debounces
-{table-named} = 'postroom_debounce';
-
 -- name: find-prune-debounces
 select expires_at, digest from postroom_debounce force index (by_time)
 where expires_at >= :after and expires_at <= {now}
@@ -787,9 +744,6 @@ order by expires_at limit :limit for update skip locked;
 -- name: prune-debounces
 delete claim from json_table(:found, '$[*]' columns (digest char(64) path '$[1]')) as old
 straight_join postroom_debounce as claim force index (primary) on claim.digest = unhex(old.digest);
-
--- name: may-prune-failures
-select 1;
 
 -- name: record-failure
 insert into postroom_failure (failed_at, attempt, message_key, route, outcome, error)

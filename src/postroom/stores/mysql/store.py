@@ -38,7 +38,6 @@ from postroom.stores.rows import text_of
 from postroom.stores.sql import migrations
 from postroom.stores.sql.statements import Values
 
-_CREATE_DENIED = 1142
 _UNKNOWN_VARIABLE = 1193
 _LOCK_TIMEOUT = 1205
 _NO_NAMED_LOCKS = {1105, 1235}
@@ -220,9 +219,6 @@ class MysqlStore(PollingStore):
 
     def _configure(self, url: str, timeouts: Timeouts, password: Password | None) -> MysqlServer:
         return MysqlServer(url, self._sql, prefix=self.prefix, timeouts=timeouts, password=password)
-
-    def _is_denial(self, error: BaseException) -> bool:
-        return error.args[:1] == (_CREATE_DENIED,)
 
     def schema(self) -> str:
         """Return the SQL of all migrations, to be run manually."""

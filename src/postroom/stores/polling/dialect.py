@@ -1,13 +1,20 @@
 """Run the shared SQL procedures on a polling store."""
 
+import asyncio
 from typing import cast
 
+from postroom.connections.outages import mysql_number
+from postroom.errors import StoreUnavailable
 from postroom.stores.polling import transaction
 from postroom.stores.polling.actions import StepwiseActions
 from postroom.stores.polling.pool import Pool
 from postroom.stores.polling.server import Mode
 from postroom.stores.sql.dialect import Batch, Procedure, Transaction
 from postroom.stores.sql.queries import Migration
+
+_LOCK_TIMEOUT = 1205
+_ALTER_RETRIES = 30
+_RETRY_DELAY = 1.0
 
 
 class PollingDialect(StepwiseActions):
@@ -28,8 +35,21 @@ class PollingDialect(StepwiseActions):
         return await self._pool.run(Mode.WRITE, procedure, slow=admin)
 
     async def alter[T](self, procedure: Procedure[T]) -> T:
-        """Run a procedure that changes the schema, under the migration lock."""
-        return await self._pool.run(Mode.ALTER, procedure, slow=True, checked=False)
+        """Run a procedure that changes the schema, under the migration lock.
+
+        A migration waits only briefly for a table that is in use, so it is tried again.
+        """
+        for _ in range(_ALTER_RETRIES):
+            try:
+                return await self._pool.run(Mode.ALTER, procedure, slow=True, checked=False)
+            except StoreUnavailable as error:
+                if mysql_number(error.__cause__ or error) != _LOCK_TIMEOUT:
+                    raise
+            await asyncio.sleep(_RETRY_DELAY)
+        raise StoreUnavailable(
+            f"{self.location}: a migration could not get its lock; end the long transaction that "
+            "uses Postroom's tables, then run `postroom init` again"
+        )
 
     async def build_index(self, migration: Migration) -> None:
         """Run the migration, which must do nothing if its index exists."""

@@ -200,7 +200,7 @@ _STEPS: Mapping[str, Callable[[Caller, Values], Awaitable[int]]] = {
     "start": partial(_update, "new-start", "start"),
     "advance": partial(_update, "new-version", "advance"),
     "advance-by-one": partial(_update, "new-version", "advance-by-one"),
-    "retain": partial(_update, "new-version", "retain"),
+    "retain": partial(_change, "retain"),
     "passed": partial(_count, "passed"),
     "has-epoch": partial(_count, "has-epoch"),
     "has-row": partial(_count, "has-row"),

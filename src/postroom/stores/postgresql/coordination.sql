@@ -90,8 +90,8 @@ having bool_and(granted) and bool_or(
 
 -- name: lanes-to-balance
 select route, number, epoch, owner from postroom_lane
-where route = any (cast(:routes as text[])) or owner = any (cast(:relays as text[])) or number = 0
-order by route, number;
+where route = any (cast(:routes as text[])) or owner = any (cast(:relays as text[]))
+{and-paused-routes};
 
 -- name: renewals
 unnest(cast(:name as text[]), cast(:lease as bigint[]), cast(:routes as text[]))
@@ -111,8 +111,8 @@ where (select count(*) from extended) = cardinality(cast(:name as text[]))
 order by name;
 
 -- name: renew
-insert into postroom_relay (name, seen_at, lease, suspected_at, routes)
-select renewed.name, {now}, renewed.lease, null, renewed.routes from {renewals}
+insert into postroom_relay (name, seen_at, lease, suspected_at, routes, schema_version)
+select renewed.name, {now}, renewed.lease, null, renewed.routes, {schema-version} from {renewals}
 on conflict (name) do update set
     seen_at = excluded.seen_at, lease = excluded.lease, suspected_at = null,
     routes = excluded.routes;

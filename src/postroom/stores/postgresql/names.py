@@ -11,8 +11,6 @@ MIGRATION_LOCK = 5795975185870843756
 """The advisory lock for migrations. All schemas share it, which at worst makes one wait."""
 
 _PACKAGE = "postroom.stores.postgresql"
-_BASELINE = 2
-"""The last migration that older releases cannot run with."""
 _CREATED = re.compile(r"^create (?:table|sequence|domain|function) postroom_(\w+)", re.MULTILINE)
 _LONGEST_NAME = "outbox_expires_at_check"
 _LIMIT = 63
@@ -77,7 +75,7 @@ def migrations(names: Names) -> tuple[Migration, ...]:
     """Return all migrations in order."""
     return tuple(
         replace(one, sql=names.qualified(one.sql))
-        for one in load_migrations(_PACKAGE, names.prefix, _BASELINE)
+        for one in load_migrations(_PACKAGE, names.prefix)
     )
 
 
@@ -89,5 +87,5 @@ def identifier(name: str) -> str:
 @cache
 def _objects() -> str:
     """Return a pattern for the names, without prefix, of all objects that SQL must qualify."""
-    sql = "\n".join(one.sql for one in load_migrations(_PACKAGE, "postroom_", _BASELINE))
+    sql = "\n".join(one.sql for one in load_migrations(_PACKAGE, "postroom_"))
     return "|".join(_CREATED.findall(sql))

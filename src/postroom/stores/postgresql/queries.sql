@@ -24,7 +24,6 @@ state = 'ready' and (state = 'ready' or {costly});
 due_at is not null and (due_at is not null or {costly});
 
 -- name: by-due-order-index
--- Without that optional index, this selects the index of due times.
 {by-due-index} and state in ('scheduled', 'waiting')
     and (state in ('scheduled', 'waiting') or {costly});
 
@@ -277,11 +276,6 @@ on conflict (consumer, key_hash) do update set
     version = excluded.version, gapless = true, changed_at = excluded.changed_at
 where last.version = case when last.version < excluded.version then excluded.version - 1 end;
 
--- name: retain
-insert into postroom_version (consumer, key_hash, key, version, gapless, changed_at)
-values (:consumer, :key_hash, :key, :version, true, {now})
-on conflict (consumer, key_hash) do update set version = excluded.version;
-
 -- name: has-epoch
 select 1
 from unnest(cast(:route as text[]), cast(:number as smallint[]), cast(:epoch as bigint[]))
@@ -329,14 +323,6 @@ select case when not pg_is_in_recovery() then concat(
 
 -- name: on-server
 select 1 where ({server}) = cast(:server as text);
-
--- name: may-read-servers
-select has_table_privilege(oid, 'select') from pg_class where oid = to_regclass('postroom_server');
-
--- name: may-change-servers
-select has_table_privilege(oid, 'select') and has_table_privilege(oid, 'insert')
-    and has_table_privilege(oid, 'update')
-from pg_class where oid = to_regclass('postroom_server');
 
 -- name: here
 select 1 from pg_database
@@ -1023,10 +1009,6 @@ hashtextextended(entry.key, 0) = hashtextextended(cast(:key as text), 0);
 -- name: where-header_text
 strpos(entry.headers, :header_text) > 0;
 
--- name: has-key-index
-select indisvalid from pg_index join pg_class on pg_class.oid = indexrelid
-where indrelid = to_regclass('postroom_outbox') and relname = 'postroom_outbox_sent_key';
-
 -- name: prune-rows
 delete from postroom_outbox as entry where {archived} and {prunable};
 
@@ -1109,46 +1091,15 @@ postroom_outbox as blocker
 where {blocking} and {hash-of-blocker} = hashtextextended(entry.key, 0)
     and blocker.route || '' = entry.route and blocker.key || '' = entry.key;
 
--- name: may-read-schedules
-select has_table_privilege(oid, 'select') from pg_class where oid = to_regclass('postroom_schedule');
-
--- name: may-read-workers
-select has_table_privilege(oid, 'select') from pg_class where oid = to_regclass('postroom_worker');
-
--- name: may-change-workers
-select count(*) = 6
-from (
-    values ('postroom_worker', 'select'), ('postroom_worker', 'insert'),
-        ('postroom_worker', 'update'), ('postroom_worker', 'delete'),
-        ('postroom_cancel', 'select'), ('postroom_cancel', 'delete')
-) as needed (name, privilege)
-where has_table_privilege(to_regclass(needed.name), needed.privilege);
-
 -- name: not-blocking
 false;
 
 -- name: still-handed-over
 {has-row} and state = 'waiting' and error = cast(:error as text);
 
--- name: may-read-positions
-select has_table_privilege(oid, 'select') from pg_class where oid = to_regclass('postroom_position');
-
--- name: may-change-positions
-select has_table_privilege(oid, 'select') and has_table_privilege(oid, 'insert')
-    and has_table_privilege(oid, 'delete')
-from pg_class where oid = to_regclass('postroom_position');
-
 -- name: add-positions
 insert into postroom_position (seq, first_seq)
 select * from unnest((cast(:pairs as bigint[]))[:][1:1], (cast(:pairs as bigint[]))[:][2:2]);
-
--- name: has-failures
-select exists (select from pg_class where oid = to_regclass('postroom_failure'));
-
--- name: may-prune-claims
-select has_table_privilege(oid, 'select') and has_table_privilege(oid, 'update')
-    and has_table_privilege(oid, 'delete')
-from pg_class where oid = to_regclass('postroom_unique');
 
 -- name: prune-claims
 -- Waiting for a claim that is being renewed could deadlock with its transaction.
@@ -1162,11 +1113,6 @@ gone as (
 )
 select (select count(*) from gone), count(*), max(expires_at) from old;
 
--- name: may-prune-debounces
-select has_table_privilege(oid, 'select') and has_table_privilege(oid, 'update')
-    and has_table_privilege(oid, 'delete')
-from pg_class where oid = to_regclass('postroom_debounce');
-
 -- name: prune-debounces
 with old as materialized (
     select digest, expires_at from postroom_debounce
@@ -1177,11 +1123,6 @@ gone as (
     delete from postroom_debounce where digest = any (array(select digest from old)) returning 1
 )
 select (select count(*) from gone), count(*), max(expires_at) from old;
-
--- name: may-prune-failures
--- A role from before this table must still be able to prune the others.
-select has_table_privilege(oid, 'select') and has_table_privilege(oid, 'delete')
-from pg_class where oid = to_regclass('postroom_failure');
 
 -- name: record-failure
 insert into postroom_failure (failed_at, attempt, message_key, route, outcome, error)
@@ -1363,8 +1304,8 @@ gone as (
 select (select count(*) from gone), count(*), max(changed_at) from old;
 
 -- name: record
-insert into postroom_audit (at, actor, action, detail, count)
-values ({now}, :actor, :action, :detail, :count) returning number;
+insert into postroom_audit (at, actor, action, detail, count, schema_version)
+values ({now}, :actor, :action, :detail, :count, {schema-version}) returning number;
 
 -- name: schema-exists
 select exists (select from pg_namespace where nspname = :name);

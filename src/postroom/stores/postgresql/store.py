@@ -14,7 +14,6 @@ from asyncpg import QueryCanceledError
 
 from postroom._internal.clock import Clock, SystemClock, from_micros, to_micros
 from postroom._internal.logs import get_logger
-from postroom.connections.sqlstates import sqlstate
 from postroom.diagnostics import Problem
 from postroom.errors import StoreError, StoreUnavailable
 from postroom.message import Entry, Message
@@ -59,7 +58,6 @@ from postroom.stores.sql.sequences import OUTBOX, Lag
 from postroom.stores.sql.servers import ServerStore
 from postroom.stores.sql.statements import Values
 
-_NOT_PERMITTED = "42501"
 _log = get_logger(__name__)
 
 
@@ -226,9 +224,6 @@ class PostgresqlStore(ServerStore):
         finally:
             await self._database.close()
         self._marks.forget()
-
-    def _is_denial(self, error: BaseException) -> bool:
-        return sqlstate(error) == _NOT_PERMITTED
 
     def schema(self) -> str:
         """Return the SQL of all migrations, to be run manually."""

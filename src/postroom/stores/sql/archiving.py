@@ -1,13 +1,12 @@
 """Delete the rows that were archived, and add rows from an archive."""
 
 from collections.abc import Sequence
-from dataclasses import replace
 
 from postroom.message import Entry
 from postroom.store import Addressed, Query
 from postroom.stores.actions import Cutoffs, audit_detail
 from postroom.stores.rows import REPLAY_MARK, micros, new_row
-from postroom.stores.sql import admin, positions
+from postroom.stores.sql import admin, positions, retention
 from postroom.stores.sql.dialect import Transaction
 
 BATCH = 1000
@@ -17,8 +16,9 @@ async def delete_sent(tx: Transaction, seqs: Sequence[int], cutoffs: Cutoffs) ->
     """Delete those of the rows that are still old and sent."""
     before, horizon = micros(cutoffs.sent_before), cutoffs.horizon
     if count := await tx.change("prune-rows", seqs=list(seqs), before=before, horizon=horizon):
-        detail = replace(cutoffs.record, archived=True).detail
-        await admin.record(tx, "prune", cutoffs.actor, detail, count)
+        for subject in ("archived", "sent"):
+            await retention.record_cutoff(tx, subject, "", before)
+        await admin.record(tx, "prune", cutoffs.actor, f"{cutoffs.detail}, archived", count)
     return count
 
 

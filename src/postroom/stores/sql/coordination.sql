@@ -1,7 +1,14 @@
 -- Queries in standard SQL for leases and wake-ups. A dialect overrides those that it cannot run.
 
 -- name: lanes-to-balance
-{lanes};
+select route, number, epoch, owner from postroom_lane
+{and-paused-routes};
+
+-- name: and-paused-routes
+-- With the number -1, so that a renewal reads the pauses only if there are any.
+union all
+select route, -1, 0, null from postroom_pause
+order by route, number;
 
 -- name: extend-lease
 update postroom_relay set seen_at = {now}, lease = :lease, routes = :routes

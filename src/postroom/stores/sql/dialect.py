@@ -6,13 +6,12 @@ A dialect's `queries.sql` must define these, and may override any in `stores/sql
 - migrations: `tables` (true if the schema table exists), `alembic` (true if Alembic's does)
 - leases: `renew`, `leave-lanes`, and for `change_many`: `new-lane`, `pass-lane`, `give-lane`
 - operators: `record`, and for `change_many`: `unblock`
-- search: `where-header_text`, `where-ranges`, `has-key-index`
+- search: `where-header_text`, `where-ranges`
 - lists: `blockers-of-entry` (the blocking rows with the route and key of the outer query's row)
 - reconcile: `marked-among`
 - moving a consumer: `add-inbox-rows`, `add-version-rows`
-- history: `handled-by`, `has-failures`, and for `change_many`: `record-failure`, `trim-failures`
-- retention: `prune-sent`, `prune-inbox`, `prune-starts`, `prune-versions`, `prune-failures`,
-  `may-prune-failures`
+- history: `handled-by`, and for `change_many`: `record-failure`, `trim-failures`
+- retention: `prune-sent`, `prune-inbox`, `prune-starts`, `prune-versions`, `prune-failures`
 - the caller's transaction, as `Writer` specifies: `cancel`, `move`, `mark`, `mark-behind`,
   `unmark`, `keep`, `start`, `advance`, `advance-by-one`, `passed`, `hurry`, `has-epoch`,
   `has-row`, `unblocked`

@@ -15,7 +15,7 @@ _TABLE = re.compile(r"^create table (\w+) \((.*?)^\)", re.MULTILINE | re.DOTALL)
 _MEMBER = re.compile(r"^    (?=\w)", re.MULTILINE)
 _KEY = re.compile(r"(primary key|unique) \((.*?)\)")
 _ADDED_COLUMN = re.compile(r"^alter table (\w+) add column ([^;]+)", re.MULTILINE)
-_ADDED_DEFAULT = re.compile(r"^alter table (\w+) alter (\w+) set default", re.MULTILINE)
+_CHANGED_DEFAULT = re.compile(r"^alter table (\w+) alter (\w+) (set|drop) default", re.MULTILINE)
 _INDEX = re.compile(r"^create index (\w+)\s+on (\w+)[^;]+", re.MULTILINE)
 _TOKEN = re.compile(r"\"[^\"]*\"\.?|'[^']*'|\w+\.?|[(+]")
 
@@ -51,9 +51,9 @@ def expected_tables(migrations: Iterable[Migration]) -> dict[str, Table]:
             tables[name].columns[column] = Column(kind, "default" in words)
             if "primary" in words:
                 tables[name].keys.append([column])
-    for name, column in _ADDED_DEFAULT.findall(sql):
+    for name, column, change in _CHANGED_DEFAULT.findall(sql):
         columns = tables[name].columns
-        columns[column] = columns[column]._replace(has_default=True)
+        columns[column] = columns[column]._replace(has_default=change == "set")
     for index in _INDEX.finditer(sql):
         tables[index[2]].indexes[index[1]] = " ".join(index[0].split())
     return tables

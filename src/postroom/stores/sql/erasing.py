@@ -7,7 +7,6 @@ from typing import Any, NamedTuple
 from postroom.store import Query, consumer_of
 from postroom.store.erasing import ERASED, KeyRow, Subject, Trace
 from postroom.store.external import is_external
-from postroom.store.reserved_rows import is_consumer
 from postroom.stores.actions import ERASE, audit_detail
 from postroom.stores.rows import digest, record_of, text_of
 from postroom.stores.sql import admin, search
@@ -63,8 +62,7 @@ async def find_edits(tx: Transaction, subject: Subject, *, only_by_id: bool) -> 
         return edits
     version = {"key_hash": digest(subject.key), "key": ERASED}
     for (consumer,) in await tx.rows("readable-versions", **version):
-        if is_consumer(consumer):
-            edits.append(Edit("records", "erase-version-key", {"consumer": consumer, **version}))
+        edits.append(Edit("records", "erase-version-key", {"consumer": consumer, **version}))
     async for seq, key, error in _paged(tx, "errors-like", pattern=_pattern(subject.key)):
         if key != subject.key and (redacted := subject.redact(error)) != error:
             values = {"seq": seq, "error": redacted, "old_error": error}
@@ -84,8 +82,6 @@ async def apply_edits(tx: Transaction, edits: Sequence[Edit], actor: str) -> Non
 
 
 async def _failures(tx: Transaction, subject: Subject, *, search_texts: bool) -> list[Edit]:
-    if not await tx.value("has-failures"):
-        return []
     rows = await _of_messages(tx, "failure-numbers", subject.failure_ids)
     traces: dict[int, Trace] = {number: "failures" for (number,) in rows}
     if search_texts:

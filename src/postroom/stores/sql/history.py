@@ -4,17 +4,14 @@ from collections import Counter
 from collections.abc import Sequence
 
 from postroom._internal.clock import nearest_moment
-from postroom.errors import SchemaMismatch
 from postroom.store import KEPT_FAILURES, Activity, Failure, consumer_of
 from postroom.stores.intervals import Intervals
 from postroom.stores.rows import digest, micros, storable
 from postroom.stores.sql.dialect import Transaction
 
 
-async def record(tx: Transaction, failures: Sequence[Failure], location: str) -> None:
+async def record(tx: Transaction, failures: Sequence[Failure]) -> None:
     """Add the failures, and delete those that exceed the cap of their message and route."""
-    if not await tx.value("has-failures"):
-        raise SchemaMismatch(f"{location} has no table for failed attempts: run `postroom init`")
     rows = [
         {
             "failed_at": micros(one.at),
@@ -35,9 +32,7 @@ async def record(tx: Transaction, failures: Sequence[Failure], location: str) ->
 
 
 async def failures(tx: Transaction, message_id: str) -> list[Failure]:
-    """Return the message's failures, oldest first; none if the table is missing."""
-    if not await tx.value("has-failures"):
-        return []
+    """Return the message's failures, oldest first."""
     rows = await tx.rows("failures", message_key=digest(message_id))
     return [
         Failure(
@@ -64,5 +59,5 @@ async def activity(tx: Transaction, intervals: Intervals) -> list[Activity]:
     for consumer, _, last in await tx.rows("inboxes"):
         if not isinstance(last, int) or last >= intervals.since:
             marked.update(dict(await tx.rows("activity-handled", consumer=consumer, **bounds)))
-    failed = await tx.rows("activity-failed", **bounds) if await tx.value("has-failures") else ()
+    failed = await tx.rows("activity-failed", **bounds)
     return intervals.activity(sent=sent, handled=marked, failed=dict(failed))

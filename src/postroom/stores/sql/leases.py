@@ -22,7 +22,7 @@ from itertools import product
 from typing import Any, NamedTuple
 
 from postroom._internal.clock import span_micros
-from postroom.store.lane import LANES, Lane, Lease, Load
+from postroom.store.lane import LANES, Lane, Lease, Load, Pause
 from postroom.stores.balancing import LaneId, Shares, share, stored_loads
 from postroom.stores.heartbeats import Heartbeat, classify
 from postroom.stores.rows import columns_of
@@ -57,6 +57,7 @@ class _Plan:
     lanes: _LaneRows
     missing_lanes: list[LaneId]
     moves: list[Shares]
+    pauses: Sequence[Pause]
 
     @property
     def changes_lanes(self) -> bool:
@@ -71,10 +72,8 @@ class _Plan:
         for lane_id, (epoch, owner) in self.lanes.items():
             if owner in owned:
                 owned[owner].append(_lane(*lane_id, epoch))
-        first_lanes = ((route, *row) for (route, number), row in self.lanes.items() if number == 0)
-        paused = pauses.among(first_lanes)
         return [
-            shares.lease_of(owned[request.relay], paused, self.live)
+            shares.lease_of(owned[request.relay], self.pauses, self.live)
             for request, shares in zip(self.requests, self.moves, strict=True)
         ]
 
@@ -110,7 +109,7 @@ async def renew(tx: Transaction, requests: Sequence[Renewal]) -> list[Lease]:
         for request, shares in zip(requests, plan.moves, strict=True):
             await _assign(tx, shares.give, None)
             await _assign(tx, shares.take, request.relay)
-        plan.lanes = await _lanes(tx, requests, plan.gone)
+        plan.lanes, _ = await _lanes(tx, requests, plan.gone)
     for name in sorted(plan.gone_without_lanes):
         await tx.change("delete-relay", name=name)
     return plan.results()
@@ -139,13 +138,15 @@ async def _plan(tx: Transaction, requests: Sequence[Renewal], relays: Sequence[A
     }
 
     all_gone = gone[min(gone)]
-    lanes = await _lanes(tx, requests, all_gone)
+    lanes, has_pauses = await _lanes(tx, requests, all_gone)
     missing = [
         lane_id for lane_id in product(_routes(requests), range(LANES)) if lane_id not in lanes
     ]
     lanes |= dict.fromkeys(missing, (0, None))
     moves = _moves(requests, live, lanes)
-    return _Plan(requests, frozenset(live[min(live)]), suspects, all_gone, lanes, missing, moves)
+    paused = tuple(await pauses.read(tx)) if has_pauses else ()
+    alive = frozenset(live[min(live)])
+    return _Plan(requests, alive, suspects, all_gone, lanes, missing, moves, paused)
 
 
 def _moves(
@@ -213,11 +214,14 @@ def _routes(requests: Sequence[Renewal]) -> list[str]:
     return sorted({route for request in requests for route in request.routes})
 
 
-async def _lanes(tx: Transaction, requests: Sequence[Renewal], gone: Iterable[str]) -> _LaneRows:
-    """Return at least the pauses, the requested routes' lanes, and the lanes of these relays."""
+async def _lanes(
+    tx: Transaction, requests: Sequence[Renewal], gone: Iterable[str]
+) -> tuple[_LaneRows, bool]:
+    """Return at least the lanes of these routes and relays, and whether anything is paused."""
     relays = [*(request.relay for request in requests), *gone]
     rows = await tx.rows("lanes-to-balance", routes=_routes(requests), relays=relays)
-    return {(route, number): (epoch, owner) for route, number, epoch, owner in rows}
+    lanes = {(route, number): (epoch, owner) for route, number, epoch, owner in rows if number >= 0}
+    return lanes, len(lanes) < len(rows)
 
 
 async def _assign(tx: Transaction, lane_ids: Iterable[LaneId], owner: str | None) -> None:

@@ -1,13 +1,8 @@
-"""Check the schema version and apply migrations while older releases keep running.
+"""Check the schema version, and apply migrations while producers keep running.
 
-A release refuses a database whose highest recorded version is newer than its own. An additive
-migration is therefore recorded with its version negated, where that check does not see it.
-
-A second table for those versions would need a new grant for every role. On PostgreSQL, `ALTER
-TABLE` waits only briefly for its lock, because all other statements queue behind it.
-
-A migration that starts with `-- Optional:` is not required until a later one is. Code looks up its
-objects in the catalog and works without them, so a package can be upgraded before `postroom init`.
+A process needs exactly the migrations of its release. Earlier releases recorded some versions as
+negative numbers. On PostgreSQL, `ALTER TABLE` waits only briefly for its lock, because all other
+statements queue behind it.
 """
 
 from collections.abc import Sequence
@@ -15,7 +10,7 @@ from functools import partial
 
 from postroom.errors import SchemaMismatch
 from postroom.stores.sql.dialect import Dialect, Transaction
-from postroom.stores.sql.queries import Migration
+from postroom.stores.sql.queries import LATEST, Migration
 
 ALEMBIC_GUIDE = "docs/guides/alembic.md"
 
@@ -24,7 +19,8 @@ _BY_HAND = "-- On a table in use, run CREATE INDEX CONCURRENTLY before the trans
 
 async def schema_version(tx: Transaction) -> int:
     """Return the version of the last applied migration, or 0 if there are no tables."""
-    return max(map(abs, await _recorded(tx)), default=0)
+    rows = await tx.rows("versions") if await tx.value("tables") else ()
+    return max((abs(version) for (version,) in rows), default=0)
 
 
 async def check(tx: Transaction, migrations: Sequence[Migration], location: str) -> None:
@@ -32,10 +28,15 @@ async def check(tx: Transaction, migrations: Sequence[Migration], location: str)
     missing = await pending(tx, migrations, location)
     if len(missing) == len(migrations):
         raise SchemaMismatch(f"{location} has no Postroom tables yet: {await _fix(tx)}")
-    if not all(one.optional for one in missing):
+    if missing and missing[0].converts:
+        raise SchemaMismatch(
+            f"{location} has the new tables, but its older records are not converted yet: run "
+            "`postroom init`, which then changes only rows"
+        )
+    if missing:
         raise SchemaMismatch(
             f"the tables in {location} have version {missing[0].version - 1}, this Postroom needs "
-            f"{migrations[-1].version}: {await _fix(tx)}"
+            f"{migrations[-1].version}: follow docs/upgrading.md, and {await _fix(tx)}"
         )
 
 
@@ -48,7 +49,7 @@ async def _fix(tx: Transaction) -> str:
     if await uses_alembic(tx):
         return (
             "run `postroom init`, or, since this database uses Alembic, `alembic upgrade head` "
-            f"with a revision that calls upgrade_tables(); see {ALEMBIC_GUIDE}"
+            f"with a revision that calls upgrade_tables(version={LATEST}); see {ALEMBIC_GUIDE}"
         )
     return "run `postroom init`"
 
@@ -57,22 +58,21 @@ async def pending(
     tx: Transaction, migrations: Sequence[Migration], location: str
 ) -> list[Migration]:
     """Return the migrations to apply; raise SchemaMismatch if the schema is incompatible."""
-    recorded = await _recorded(tx)
-    known = migrations[-1].version
-    if (required := max(recorded, default=0)) > known:
+    applied, known = await schema_version(tx), migrations[-1].version
+    if applied > known:
         raise SchemaMismatch(
-            f"the tables in {location} have version {required}, newer than this Postroom, which "
+            f"the tables in {location} have version {applied}, newer than this Postroom, which "
             f"knows {known}: upgrade Postroom"
         )
-    applied = max(map(abs, recorded), default=0)
     return [migration for migration in migrations if migration.version > applied]
 
 
-async def migrate(dialect: Dialect, migrations: Sequence[Migration]) -> list[str]:
+async def migrate(dialect: Dialect, migrations: Sequence[Migration], driver: str) -> list[str]:
     """Apply pending migrations; return the names of those that this call applied.
 
     An empty database gets all of them in one transaction. Otherwise each has its own, so that
-    locks are held briefly. Takes no lock if nothing is pending.
+    locks are held briefly. Takes no lock if nothing is pending. Raises OperationError while older
+    relays or workers are alive.
     """
     find = partial(pending, migrations=migrations, location=dialect.location)
 
@@ -83,10 +83,13 @@ async def migrate(dialect: Dialect, migrations: Sequence[Migration]) -> list[str
             return []
         empty = first == migrations[0]
         batch = remaining if empty else [first]
+        if not empty and (first.stops_older_processes or first.converts):
+            await _upgrade(tx, first, driver)
         for migration in batch:
             if empty or migration.index is None:
                 await tx.script(migration.blocking_sql)
-            await tx.change("migrated", version=migration.recorded_as, name=migration.name)
+            if not migration.converts:
+                await tx.change("migrated", version=migration.version, name=migration.name)
         return [migration.name for migration in batch]
 
     applied = []
@@ -97,28 +100,33 @@ async def migrate(dialect: Dialect, migrations: Sequence[Migration]) -> list[str
     return applied
 
 
+async def _upgrade(tx: Transaction, migration: Migration, driver: str) -> None:
+    from postroom.stores import upgrade  # noqa: PLC0415 - not for a put
+
+    before_name = tx.sql["schema-table"].removesuffix("schema")
+    database = upgrade.PlainSql(driver, before_name.__add__, lambda sql: tx.fetch(sql, {}))
+    if migration.converts:
+        await upgrade.convert(database, migration)
+    else:
+        await upgrade.require_stopped(database)
+
+
 def script(migrations: Sequence[Migration], migrated: str, *, begin: str, now: str) -> str:
     """Return the SQL that `migrate` runs on an empty database; `now` is an SQL expression."""
     parts = []
     for migration in migrations:
         sql = migration.blocking_sql
         note = "" if sql == migration.sql else _BY_HAND
-        insert = record(migration, migrated, now=now)
-        parts.append(f"{note}{begin};\n\n{sql.strip()}\n\n{insert};\ncommit;\n")
+        insert = "" if migration.converts else f"\n{record(migration, migrated, now=now)};\n"
+        parts.append(f"{note}{begin};\n\n{sql.strip()}\n{insert}commit;\n")
     return "\n".join(parts)
 
 
 def record(migration: Migration, migrated: str, *, now: str) -> str:
     """Return the query `migrated` with the migration's values in place of its parameters."""
-    values = {"version": str(migration.recorded_as), "name": f"'{migration.name}'", "now": now}
+    values = {"version": str(migration.version), "name": f"'{migration.name}'", "now": now}
     # Only the row: a schema name, which comes earlier, may look like a parameter.
     insert, _, row = migrated.rpartition(" values ")
     for name, value in values.items():
         row = row.replace(f":{name}", value)
     return f"{insert} values {row}"
-
-
-async def _recorded(tx: Transaction) -> list[int]:
-    if not await tx.value("tables"):
-        return []
-    return [version for (version,) in await tx.rows("versions")]

@@ -9,8 +9,8 @@ from postroom._internal.clock import nearest_moment, to_micros
 from postroom.message import Entry
 from postroom.store import Addressed, Kept, consumer_of, inbox_route
 from postroom.store.moving import InboxRow, VersionRow
-from postroom.store.reserved_rows import all_workers, bucket_key, retention_key
-from postroom.stores.rows import digest, marked_error, micros, new_row, seen_key, text_of
+from postroom.store.reserved_rows import all_workers
+from postroom.stores.rows import digest, marked_error, micros, new_row, text_of
 from postroom.stores.sql.dialect import Dialect, Transaction
 from postroom.stores.sql.reconciling import unmarked
 
@@ -138,18 +138,14 @@ class SqlConsumerTables:
         await self._change_each("delete-schedule", rows)
 
     async def delete_consumer(self, consumer: str, workers: Collection[str]) -> None:
-        """Delete the small records, as far as their optional tables exist."""
+        """Delete the small records."""
 
-        async def write(tx: Transaction) -> bool:
-            await tx.change("delete-starts", consumer=consumer)
-            for key in (retention_key(consumer), bucket_key(consumer)):
-                await tx.change("delete-version", **seen_key(*key))
-            if "may-read-servers" in tx.sql and await tx.value("may-read-servers"):
-                await tx.change("delete-server", consumer=consumer)
-            return bool(await tx.value("may-read-workers"))
+        async def write(tx: Transaction) -> None:
+            for query in ("delete-starts", "delete-retention", "delete-bucket", "delete-server"):
+                await tx.change(query, consumer=consumer)
 
-        if await self.dialect.write(write, admin=True):
-            await self.delete_workers([*workers, all_workers(consumer)])
+        await self.dialect.write(write, admin=True)
+        await self.delete_workers([*workers, all_workers(consumer)])
 
 
 async def _handled_times(

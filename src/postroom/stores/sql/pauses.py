@@ -1,27 +1,27 @@
-"""Keep each pause in a row of `postroom_lane`, which every lease renewal reads anyway."""
+"""Read and write the pauses of routes, consumers and periodic tasks."""
 
-from collections.abc import Iterable
-
-from postroom.store.lane import Pause
-from postroom.store.reserved_rows import pause_of, pause_owner, pause_route
+from postroom._internal.clock import nearest_moment
+from postroom.store.lane import Pause, PauseCause
 from postroom.stores.sql.dialect import Transaction
 
 
-async def add(tx: Transaction, route: str, actor: str, reason: str) -> bool:
+async def add(tx: Transaction, route: str, cause: PauseCause, actor: str, reason: str) -> bool:
     """Record a pause, unless the route has one."""
     if not tx.single_writer:
-        await tx.change("lock-leases")  # `new-lane` relies on it
-    await tx.change_many("new-lane", [{"route": pause_route(route), "number": 0}])
-    owner = pause_owner(route, actor, reason)
-    return bool(await tx.change("pause", route=pause_route(route), owner=owner))
+        await tx.change("lock-leases")  # two processes may add it at once
+    if any(pause.route == route for pause in await read(tx)):
+        return False
+    return bool(await tx.change("pause", route=route, cause=cause, actor=actor, reason=reason))
 
 
 async def remove(tx: Transaction, route: str) -> bool:
     """Remove the route's pause, if it has one."""
-    return bool(await tx.change("resume", route=pause_route(route)))
+    return bool(await tx.change("resume", route=route))
 
 
-def among(lanes: Iterable[tuple[str, int, str | None]]) -> list[Pause]:
-    """Return the pauses among lane rows, each given as its route, epoch and owner."""
-    pauses = (pause_of(*lane) for lane in lanes)
-    return [pause for pause in pauses if pause is not None]
+async def read(tx: Transaction) -> list[Pause]:
+    """Return the current pauses."""
+    return [
+        Pause(route=route, since=nearest_moment(since), cause=cause, actor=actor, reason=reason)
+        for route, since, cause, actor, reason in await tx.rows("pauses")
+    ]

@@ -8,16 +8,14 @@ Positions = Mapping[tuple[str, str], int]
 """First seqs, by route and message id."""
 
 
-async def first_seqs(tx: Transaction, seqs: Sequence[int]) -> dict[int, int] | None:
-    """Return the first seq of those rows that were moved; None without the table or its grant."""
-    if not await tx.value("may-read-positions"):
-        return None
+async def first_seqs(tx: Transaction, seqs: Sequence[int]) -> dict[int, int]:
+    """Return the first seq of those rows that were moved."""
     return dict(await tx.rows("positions-among", seqs=list(seqs))) if seqs else {}
 
 
 async def before_move(tx: Transaction, seqs: Sequence[int]) -> Positions:
     """Return the positions of the rows that have a key."""
-    moved = await first_seqs(tx, seqs) or {}
+    moved = await first_seqs(tx, seqs)
     rows = await tx.rows("keyed-among", seqs=list(seqs))
     return {(route, message_id): moved.get(seq, seq) for route, message_id, seq in rows}
 
@@ -26,8 +24,6 @@ async def keep(tx: Transaction, positions: Positions) -> bool:
     """Record the positions under the rows' current seqs; return whether all are now known."""
     if not positions:
         return True
-    if not await tx.value("may-change-positions"):
-        return False
     rows = await tx.rows("seqs-of-ids", ids=[message_id for _, message_id in positions])
     pairs = [
         (seq, positions[route, message_id])
@@ -44,8 +40,6 @@ async def keep(tx: Transaction, positions: Positions) -> bool:
 
 async def unused(tx: Transaction) -> list[int]:
     """Return the recorded seqs whose rows were deleted or moved again."""
-    if not await tx.value("may-change-positions"):
-        return []
     return [seq for (seq,) in await tx.rows("unused-positions")]
 
 

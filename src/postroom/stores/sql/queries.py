@@ -6,7 +6,19 @@ from dataclasses import dataclass
 from functools import lru_cache
 from importlib.resources import files
 
-from postroom.store.reserved_rows import SQL_FRAGMENTS
+VERSIONS = {
+    2: {"postgresql": 2, "sqlite": 1, "mysql": 1},
+    3: {"postgresql": 3, "sqlite": 2, "mysql": 1},
+    4: {"postgresql": 4, "sqlite": 3, "mysql": 1},
+    5: {"postgresql": 5, "sqlite": 4, "mysql": 2},
+    6: {"postgresql": 6, "sqlite": 5, "mysql": 3},
+    7: {"postgresql": 7, "sqlite": 6, "mysql": 4},
+    8: {"postgresql": 8, "sqlite": 7, "mysql": 5},
+    9: {"postgresql": 9, "sqlite": 8, "mysql": 5},
+    10: {"postgresql": 11, "sqlite": 10, "mysql": 7},
+}
+"""The last migration of each database in each version, so that one revision serves all."""
+LATEST = max(VERSIONS)
 
 _DEFAULT = "postroom_"
 _PREFIX = re.compile(r"[a-z_][a-z0-9_]*")
@@ -24,18 +36,16 @@ class Migration:
     version: int
     name: str
     sql: str
-    additive: bool = True
-    """Whether releases that do not know it keep working after it."""
 
     @property
-    def recorded_as(self) -> int:
-        """Its version in the schema table."""
-        return -self.version if self.additive else self.version
+    def stops_older_processes(self) -> bool:
+        """Whether older relays and workers must have stopped before it."""
+        return self.name.partition("_")[2] == "records"
 
     @property
-    def optional(self) -> bool:
-        """Whether this release works without it, with fewer features; its first line says so."""
-        return self.sql.startswith("-- Optional:")
+    def converts(self) -> bool:
+        """Whether `stores/upgrade/` completes it; its SQL records it only in an unused database."""
+        return self.name.partition("_")[2] == "convert_records"
 
     @property
     def index(self) -> str | None:
@@ -67,7 +77,7 @@ def load_queries(package: str, prefix: str, *, comments: bool = True) -> Mapping
     queries = _read("postroom.stores.sql", prefix) | _read(package, prefix)
     if not comments:
         queries = {name: _COMMENT.sub("", sql) for name, sql in queries.items()}
-    fragments = SQL_FRAGMENTS | queries
+    fragments = queries | {"schema-version": str(load_migrations(package, prefix)[-1].version)}
 
     def expand(match: re.Match[str]) -> str:
         return _FRAGMENT.sub(expand, fragments[match[1]]) if match[1] in fragments else match[0]
@@ -76,8 +86,8 @@ def load_queries(package: str, prefix: str, *, comments: bool = True) -> Mapping
 
 
 @lru_cache(maxsize=32)
-def load_migrations(package: str, prefix: str, baseline: int = 1) -> tuple[Migration, ...]:
-    """Return a package's migrations in order; all after version `baseline` are additive."""
+def load_migrations(package: str, prefix: str) -> tuple[Migration, ...]:
+    """Return a package's migrations in order."""
     found = sorted(
         (int(entry.name.partition("_")[0]), entry.name, entry.read_text("utf-8"))
         for entry in files(package).joinpath("migrations").iterdir()
@@ -88,7 +98,6 @@ def load_migrations(package: str, prefix: str, baseline: int = 1) -> tuple[Migra
             version=version,
             name=name.removesuffix(".sql"),
             sql=text.replace(_DEFAULT, check_prefix(prefix)),
-            additive=version > baseline,
         )
         for version, name, text in found
     )

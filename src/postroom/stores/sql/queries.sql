@@ -168,10 +168,6 @@ where consumer = :consumer;
 -- name: server-records
 select server, previous, since from postroom_server;
 
--- name: may-read-schedules
--- A dialect with the table overrides this.
-select 0;
-
 -- name: schedules
 select name, consumer, expression, timezone, created_at, covered_until, last_tick, next_tick,
     revision
@@ -193,13 +189,6 @@ update postroom_schedule
 set expression = :expression, timezone = :timezone, covered_until = :covered_until,
     last_tick = :last_tick, next_tick = :next_tick, revision = :revision
 where consumer = :consumer and name = :name and created_at = :created_at and revision = :previous;
-
--- name: may-read-workers
--- A dialect with the tables overrides this, and defines `still-handed-over`.
-select 0;
-
--- name: may-change-workers
-{may-read-workers};
 
 -- name: store-time
 select {now};
@@ -279,15 +268,12 @@ where seq = :seq;
 -- name: delete-row
 delete from postroom_outbox where seq = :seq;
 
--- name: first-lanes
-select route, epoch, owner from postroom_lane where number = 0;
-
 -- name: pause
-update postroom_lane set owner = :owner, epoch = {now}
-where route = :route and number = 0 and owner is null;
+insert into postroom_pause (route, since, cause, actor, reason)
+values (:route, {now}, :cause, :actor, :reason);
 
 -- name: resume
-update postroom_lane set owner = null where route = :route and number = 0 and owner is not null;
+delete from postroom_pause where route = :route;
 
 -- name: count-rows
 select route, 'ready', count(*), min(created_at)
@@ -401,7 +387,7 @@ order by changed_at desc limit 1;
 gapless = 0;
 
 -- name: retention
-select version from postroom_version where consumer = :consumer and key_hash = :key_hash;
+select retention from postroom_retention where consumer = :consumer;
 
 -- name: first-seq
 select min(seq) from postroom_outbox {index-seq};
@@ -462,13 +448,6 @@ where {where-seqs} and entry.{key-column} is not null;
 -- name: seqs-of-ids
 select entry.route, entry.id, entry.seq from postroom_outbox as entry where {where-ids};
 
--- name: may-read-positions
--- A dialect with the table overrides this, and defines `add-positions`.
-select 0;
-
--- name: may-change-positions
-{may-read-positions};
-
 -- name: positions-among
 select entry.seq, entry.first_seq from postroom_position as entry where {where-seqs};
 
@@ -484,16 +463,14 @@ select number, at, actor, action, detail, count from postroom_audit
 where number > :number order by number limit :limit;
 
 -- name: lock-bucket
--- No prune deletes a gapless row.
-insert into postroom_version (consumer, key_hash, key, version, gapless, changed_at)
-values (:consumer, :key_hash, :key, 0, true, {now})
-on conflict (consumer, key_hash) do update set gapless = true;
+insert into postroom_rate_limit (consumer, reserved_until) values (:consumer, 0)
+on conflict (consumer) do update set reserved_until = postroom_rate_limit.reserved_until;
 
 -- name: bucket
-select version, {now} from postroom_version where consumer = :consumer and key_hash = :key_hash;
+select reserved_until, {now} from postroom_rate_limit where consumer = :consumer;
 
 -- name: set-bucket
-update postroom_version set version = :version where consumer = :consumer and key_hash = :key_hash;
+update postroom_rate_limit set reserved_until = :until where consumer = :consumer;
 
 -- name: of-consumer
 (:all_consumers = 1 or consumer = :consumer);
@@ -722,3 +699,29 @@ delete from postroom_server where consumer = :consumer;
 
 -- name: delete-schedule
 delete from postroom_schedule where consumer = :consumer and name = :name;
+
+-- name: schema-table
+postroom_schema;
+
+-- name: pauses
+select route, since, cause, actor, reason from postroom_pause;
+
+-- name: retain
+insert into postroom_retention (consumer, retention) values (:consumer, :retention)
+on conflict (consumer) do update set retention = excluded.retention;
+
+-- name: delete-retention
+delete from postroom_retention where consumer = :consumer;
+
+-- name: delete-bucket
+delete from postroom_rate_limit where consumer = :consumer;
+
+-- name: prune-cutoffs
+select subject, consumer, cutoff from postroom_prune;
+
+-- name: add-cutoff
+insert into postroom_prune (subject, consumer, cutoff) values (:subject, :consumer, :cutoff);
+
+-- name: raise-cutoff
+update postroom_prune set cutoff = case when cutoff < :cutoff then :cutoff else cutoff end
+where subject = :subject and consumer = :consumer;

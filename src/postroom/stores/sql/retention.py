@@ -20,13 +20,14 @@ versions. That is also the rule with a broker that is down or may not list all i
 retention must exceed their longest outage.
 """
 
-from collections import Counter
+from collections import Counter, defaultdict
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, replace
 from datetime import datetime
 from typing import NamedTuple
 
-from postroom.connections.outages import caused_by_setup
+from postroom._internal.clock import nearest_moment
+from postroom.store import Pruned
 from postroom.stores.actions import Cutoffs
 from postroom.stores.rows import micros
 from postroom.stores.sql.admin import record
@@ -34,7 +35,8 @@ from postroom.stores.sql.dialect import Dialect, Transaction
 
 _ALL_CONSUMERS = ""
 _START = -(2**63)
-_PRUNE_CLAIMS = ("prune-claims", "prune-debounces")
+_SUBJECTS = {"prune-sent": "sent", "prune-inbox": "inbox", "prune-versions": "inbox"}
+"""The deletions whose cutoff is recorded; versions stop duplicates as inbox rows do."""
 
 
 class _Deletion(NamedTuple):
@@ -89,29 +91,52 @@ async def step(
         return replace(progress, done=True)
     if progress.groups is None:
         progress.groups = await _groups(tx, cutoffs)
-        progress.claims = await _claims(tx)
+        progress.claims = [[_Deletion("prune-claims", {})], [_Deletion("prune-debounces", {})]]
     deleted: Counter[str] = Counter()
     progress.groups = [
         await _delete(tx, dialect, group, limit, deleted) for group in progress.groups
     ]
     sent, inbox = deleted["prune-sent"], deleted["prune-inbox"]
-    # Versions are not counted, but they stop duplicates too, so the guards need their cutoff.
     if sent + inbox + deleted["prune-versions"] and progress.record is None:
-        detail = cutoffs.record.detail
-        progress.record = await record(tx, "prune", cutoffs.actor, detail, sent + inbox)
+        progress.record = await record(tx, "prune", cutoffs.actor, cutoffs.detail, sent + inbox)
     elif sent + inbox:
         await tx.change("record-more", number=progress.record, count=sent + inbox)
     progress.sent += sent
     progress.inbox += inbox
     # Last, because puts wait for these rows until the commit.
-    progress.claims = [await _delete_claims(tx, dialect, group, limit) for group in progress.claims]
+    progress.claims = [
+        await _delete(tx, dialect, group, limit, deleted) for group in progress.claims
+    ]
     progress.done = not any(progress.groups) and not any(progress.claims)
     return progress
 
 
-async def of_failures(tx: Transaction, before: datetime) -> Progress:
+def of_failures(before: datetime) -> Progress:
     """Return the start of a prune that deletes only the records of failed attempts."""
-    return Progress(groups=[await _failures(tx, before)])
+    return Progress(groups=[_failures(before)])
+
+
+async def record_cutoff(tx: Transaction, subject: str, consumer: str, cutoff: object) -> None:
+    """Record that rows from before the cutoff were deleted, unless a later one is recorded."""
+    values = {"subject": subject, "consumer": consumer, "cutoff": cutoff}
+    if await tx.change("raise-cutoff", **values):
+        return
+    if not tx.single_writer:
+        await tx.change("lock-leases")  # two prunes may add it at once
+    if not await tx.change("raise-cutoff", **values):
+        await tx.change("add-cutoff", **values)
+
+
+async def pruned(tx: Transaction) -> Pruned:
+    """Return the recorded cutoffs."""
+    cutoffs: dict[str, dict[str, datetime]] = defaultdict(dict)
+    for subject, consumer, cutoff in await tx.rows("prune-cutoffs"):
+        cutoffs[subject][consumer] = nearest_moment(cutoff)
+    return Pruned(
+        sent_before=cutoffs["sent"].get(""),
+        inbox_before=cutoffs["inbox"],
+        has_archive=bool(cutoffs["archived"]),
+    )
 
 
 async def _groups(tx: Transaction, cutoffs: Cutoffs) -> Sequence[_Group]:
@@ -127,27 +152,11 @@ async def _groups(tx: Transaction, cutoffs: Cutoffs) -> Sequence[_Group]:
         scope = {"consumer": consumer, "all_consumers": all_consumers, "before": micros(before)}
         starts_and_versions.append(_Deletion("prune-starts", scope))
         starts_and_versions.append(_Deletion("prune-versions", scope))
-    return [messages, starts_and_versions, await _failures(tx, cutoffs.sent_before)]
+    return [messages, starts_and_versions, _failures(cutoffs.sent_before)]
 
 
-async def _failures(tx: Transaction, before: datetime | None) -> _Group:
-    if before is None or not await tx.value("may-prune-failures"):
-        return ()
-    return [_Deletion("prune-failures", {"before": micros(before)})]
-
-
-async def _claims(tx: Transaction) -> Sequence[_Group]:
-    """Return the deletions of expired claims; none without their table or grants."""
-    return [[_Deletion(query, {})] for query in _PRUNE_CLAIMS if await tx.value(f"may-{query}")]
-
-
-async def _delete_claims(tx: Transaction, dialect: Dialect, group: _Group, limit: int) -> _Group:
-    try:
-        return await _delete(tx, dialect, group, limit, Counter())
-    except Exception as error:
-        if caused_by_setup(error):  # MySQL's catalog does not show a role's DELETE
-            return ()
-        raise
+def _failures(before: datetime | None) -> _Group:
+    return () if before is None else [_Deletion("prune-failures", {"before": micros(before)})]
 
 
 async def _delete(
@@ -163,6 +172,9 @@ async def _delete(
             tx, deletion.query, after=deletion.after, limit=limit, **deletion.values
         )
         deleted[deletion.query] += batch.deleted
+        if batch.deleted and (subject := _SUBJECTS.get(deletion.query)):
+            consumer = str(deletion.values.get("consumer", ""))
+            await record_cutoff(tx, subject, consumer, deletion.values["before"])
         if batch.found >= limit:
             # Rows of one time that this prune cannot delete would otherwise be found for ever.
             is_stuck = batch.deleted == 0 and batch.last == deletion.after

@@ -3,19 +3,13 @@
 from datetime import datetime
 
 from postroom._internal.clock import nearest_moment
-from postroom.errors import SchemaMismatch
 from postroom.store.tasks import ScheduleRecord
 from postroom.stores.rows import micros
 from postroom.stores.sql.dialect import Transaction
 
 
-async def read(tx: Transaction, location: str) -> list[ScheduleRecord]:
+async def read(tx: Transaction) -> list[ScheduleRecord]:
     """Return the records by consumer and name."""
-    if not await tx.value("may-read-schedules"):
-        raise SchemaMismatch(
-            f"{location} has no table for schedules that this role may read: run `postroom init`, "
-            "and grant select, insert and update on it"
-        )
     records = [
         ScheduleRecord(
             name=name,

@@ -114,7 +114,7 @@ def _unsent(scan: _Scan, state: State) -> _Select:
 async def _sent(scan: _Scan, floor: int) -> list[Entry]:
     """Return sent rows; those up to the seq `floor` are not needed."""
     query, sent = scan.query, [State.SENT]
-    if query.key is not None and await scan.tx.value("has-key-index"):
+    if query.key is not None:
         return await _sent_by_key(scan)
     if (since := micros(query.created_from)) is not None:
         since -= _SKEW

@@ -39,17 +39,15 @@ class ServerStore(SqlStore):
         async def record(tx: Transaction) -> str | None:
             await _require_server(tx, server)
             remembered = None if await _is_former_name(tx, previous, server) else previous
-            replaced = remembered
-            if await tx.value("may-change-servers"):
-                replaced = await _update_record(tx, consumer, server, remembered)
+            replaced = await _update_record(tx, consumer, server, remembered)
             if pause and replaced is not None:
-                await pauses.add(tx, inbox_route(consumer), PAUSE_ACTOR, PAUSE_REASON)
+                await pauses.add(tx, inbox_route(consumer), "failover", PAUSE_ACTOR, PAUSE_REASON)
             return replaced or remembered
 
         return await self._dialect.write(record)
 
     async def server_records(self) -> Sequence[ServerRecord]:
-        """Return the records; none without their table or its grant."""
+        """Return the records of the relays and of all consumers."""
         return await self._dialect.read(_records)
 
     async def _require_commits(self, tx: Transaction, settled: Sequence[Settled]) -> None:
@@ -102,8 +100,6 @@ async def _update_record(
 
 
 async def _records(tx: Transaction) -> list[ServerRecord]:
-    if not await tx.value("may-read-servers"):
-        return []
     rows = await tx.rows("server-records")
     records = [ServerRecord(server, previous, nearest_moment(at)) for server, previous, at in rows]
     for name in {record.server for record in records}:

@@ -10,7 +10,6 @@ from postroom.message import SENSITIVE, Message
 from postroom.store import NO_KEYS, Addressed, Kept, inbox_route
 from postroom.store.lane import Lane
 from postroom.store.outcome import Dead, Retry
-from postroom.store.reserved_rows import retention_key
 from postroom.store.statement import Scalar, Statement
 from postroom.store.workers import HandOver
 from postroom.stores.neutral import NeutralStore
@@ -111,7 +110,7 @@ class SqlWriter(NeutralStore):
 
     def retain(self, consumer: str, retention: timedelta) -> Statement:
         """Return the statement that records the consumer's inbox retention."""
-        row = {**seen_key(*retention_key(consumer)), "version": span_micros(retention)}
+        row: Values = {"consumer": consumer, "retention": span_micros(retention)}
         return self._statement("retain", [row])
 
     def owned(self, lane: Lane) -> Statement:

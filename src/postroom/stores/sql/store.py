@@ -2,16 +2,15 @@
 
 from collections import Counter
 from collections.abc import Collection, Mapping, Sequence
-from contextlib import suppress
 from datetime import datetime, timedelta
 from functools import cached_property, partial
 from typing import TYPE_CHECKING, Any, cast
 
 from postroom._internal.clock import nearest_moment, span_micros, to_micros
 from postroom._internal.logs import get_logger
-from postroom.connections.outages import disk_full
+from postroom.connections.outages import caused_by_setup, disk_full
 from postroom.diagnostics import Problem
-from postroom.errors import SchemaMismatch, StoreError, StoreUnavailable
+from postroom.errors import StoreError, StoreUnavailable
 from postroom.message import Entry, Message, State
 from postroom.store import (
     IDENTIFIED_AGAIN,
@@ -22,6 +21,7 @@ from postroom.store import (
     Failure,
     InboxStatus,
     Kept,
+    Pruned,
     Query,
     Stats,
     Store,
@@ -32,10 +32,10 @@ from postroom.store.cancellations import clear_before_replay
 from postroom.store.debouncing import QueuedRow
 from postroom.store.erasing import KeyRow, Subject, Trace
 from postroom.store.finding_work import NewRow
-from postroom.store.lane import Lane, Lease, Load, Pause, lane_of
+from postroom.store.lane import Lane, Lease, Load, Pause, PauseCause, lane_of
 from postroom.store.outcome import Settled
 from postroom.store.reconciling import SentRow
-from postroom.store.reserved_rows import all_workers, bucket_key, is_consumer, retention_key
+from postroom.store.reserved_rows import all_workers
 from postroom.store.statement import Row
 from postroom.store.tasks import ScheduleRecord, hooks_of, skip_detail
 from postroom.store.workers import HandOver, Worker
@@ -50,7 +50,7 @@ from postroom.stores.actions import (
     replay_of,
 )
 from postroom.stores.intervals import Intervals
-from postroom.stores.rows import digest, new_row, queued_row, record_of, seen_key
+from postroom.stores.rows import digest, new_row, queued_row, record_of
 from postroom.stores.sql import (
     admin,
     browsing,
@@ -106,11 +106,10 @@ class SqlStore(SqlWriter):
     async def migrate(self) -> Sequence[str]:
         """Create the tables or bring them up to date; return the migrations applied now.
 
-        Safe when several processes start at once, and while an older release is running. A role
-        that may not apply optional migrations gets a warning, so that its program still starts.
-        It also repairs sequences that are below their rows.
+        Safe when several processes start at once, and beside producers of an older release. It also
+        repairs sequences that are below their rows.
         """
-        applied = await self._apply_migrations()
+        applied = await migrations.migrate(self._dialect, self._migrations, self.name)
         await self._repair_sequences()
         return applied
 
@@ -132,34 +131,13 @@ class SqlStore(SqlWriter):
             try:
                 moved = await self._dialect.alter(repair)
             except StoreError as error:
-                if error.__cause__ is not None and self._is_denial(error.__cause__):
+                if error.__cause__ is not None and caused_by_setup(error.__cause__):
                     raise lag.error(self._dialect.location) from error
                 raise
             detail = f", and renumbered {moved} unsent rows in the order of their puts"
             _log.warning(
                 "repaired the sequence of the %s table%s", lag.table, detail if moved else ""
             )
-
-    async def _apply_migrations(self) -> Sequence[str]:
-        before = await self.pending_migrations()
-        try:
-            return await migrations.migrate(self._dialect, self._migrations)
-        except StoreError as error:
-            if error.__cause__ is None or not self._is_denial(error.__cause__):
-                raise
-            left = await self.pending_migrations()
-            if not all(step.optional for step in self._migrations if step.name in left):
-                raise
-            _log.warning(
-                "optional migrations were skipped: %s; run `postroom init` as the tables' owner",
-                error.reason,
-            )
-            return [name for name in before if name not in left]
-
-    def _is_denial(self, error: BaseException) -> bool:
-        """Return whether the client's error says that the role may not change the schema."""
-        del error
-        return False
 
     async def pending_migrations(self) -> Sequence[str]:
         """Return the names of the migrations that `migrate` would apply."""
@@ -246,15 +224,15 @@ class SqlStore(SqlWriter):
         self, consumer: str, *, interval: timedelta, burst: int, wanted: int
     ) -> tuple[int, timedelta]:
         """Reserve tokens of the consumer's rate limit; return their number and the first delay."""
-        row = seen_key(*bucket_key(consumer))
+        row = {"consumer": consumer}
 
         async def take(tx: Transaction) -> tuple[int, timedelta]:
             await tx.change("lock-bucket", **row)
             ((last, now),) = await tx.rows("bucket", **row)
             tokens, delay, last = reserve(
-                last or 0, now, interval=span_micros(interval), burst=burst, wanted=wanted
+                last, now, interval=span_micros(interval), burst=burst, wanted=wanted
             )
-            await tx.change("set-bucket", version=last, **row)
+            await tx.change("set-bucket", until=last, **row)
             return tokens, timedelta(microseconds=delay)
 
         return await self._dialect.write(take)
@@ -325,9 +303,8 @@ class SqlStore(SqlWriter):
         return await self._dialect.read(lambda tx: history.failures(tx, message_id))
 
     async def record_failures(self, failures: Sequence[Failure]) -> None:
-        """Add failed attempts; raises SchemaMismatch if their table is missing."""
-        dialect = self._dialect
-        await dialect.write(lambda tx: history.record(tx, failures, dialect.location))
+        """Add failed attempts."""
+        await self._dialect.write(lambda tx: history.record(tx, failures))
 
     async def activity(
         self, *, since: datetime, until: datetime, step: timedelta
@@ -354,7 +331,7 @@ class SqlStore(SqlWriter):
     async def consumers_with_state(self, *, before: datetime) -> Collection[str]:
         """Return the consumers that have key versions or start counts from before then."""
         rows = await self._rows("consumers-with-state", admin=True, before=to_micros(before))
-        return {consumer for (consumer,) in rows if is_consumer(consumer)}
+        return {consumer for (consumer,) in rows}
 
     async def last_version_change(self, consumer: str, *, before: datetime) -> datetime | None:
         """Return the time of the consumer's newest key version from before then."""
@@ -366,8 +343,7 @@ class SqlStore(SqlWriter):
 
     async def retention_of(self, consumer: str) -> timedelta | None:
         """Return the consumer's recorded inbox retention."""
-        key = seen_key(*retention_key(consumer))
-        length = await self._dialect.read(lambda tx: tx.value("retention", **key))
+        length = await self._dialect.read(lambda tx: tx.value("retention", consumer=consumer))
         return None if length is None else timedelta(microseconds=length)
 
     async def audit(self, *, limit: int) -> Sequence[AuditRecord]:
@@ -436,6 +412,10 @@ class SqlStore(SqlWriter):
             await self._after_pruning_sent(sent_before)
         return progress.sent, progress.inbox
 
+    async def pruned(self) -> Pruned:
+        """Return the latest cutoffs of the prunes that have deleted something."""
+        return await self._dialect.read(retention.pruned)
+
     async def _prune_in_steps(
         self, cutoffs: Cutoffs, progress: retention.Progress, limit: int
     ) -> retention.Progress:
@@ -476,8 +456,7 @@ class SqlStore(SqlWriter):
                 archiving.delete_sent, seqs=seqs[start : start + size], cutoffs=cutoffs
             )
             deleted += await self._prune_batch(delete)
-        failures = await self._dialect.read(partial(retention.of_failures, before=before))
-        await self._prune_in_steps(cutoffs, failures, size)
+        await self._prune_in_steps(cutoffs, retention.of_failures(before), size)
         await self._prune_positions()
         return deleted
 
@@ -509,9 +488,11 @@ class SqlStore(SqlWriter):
 
     # Pauses
 
-    async def pause(self, route: str, *, actor: str, reason: str) -> bool:
+    async def pause(
+        self, route: str, *, actor: str, reason: str, cause: PauseCause = "operator"
+    ) -> bool:
         """Record a pause; return False if the route has one."""
-        add = partial(pauses.add, route=route, actor=actor, reason=reason)
+        add = partial(pauses.add, route=route, cause=cause, actor=actor, reason=reason)
         return await self._audited(add, "pause", actor, pause_detail(route, reason))
 
     async def resume(self, route: str, *, actor: str, reason: str) -> bool:
@@ -521,7 +502,7 @@ class SqlStore(SqlWriter):
 
     async def pauses(self) -> Sequence[Pause]:
         """Return the current pauses."""
-        return pauses.among(await self._rows("first-lanes"))
+        return await self._dialect.read(pauses.read)
 
     async def _audited(self, change: Procedure[bool], action: str, actor: str, detail: str) -> bool:
         async def change_and_record(tx: Transaction) -> bool:
@@ -581,8 +562,8 @@ class SqlStore(SqlWriter):
         read = partial(reconciling.ordered_rows, query=query, limit=limit)
         return await self._dialect.read(read, admin=True)
 
-    async def first_seqs(self, seqs: Sequence[int]) -> Mapping[int, int] | None:
-        """Return the first seq of those rows that were moved; None if that cannot be read."""
+    async def first_seqs(self, seqs: Sequence[int]) -> Mapping[int, int]:
+        """Return the first seq of those rows that were moved."""
         return await self._dialect.read(partial(positions.first_seqs, seqs=seqs), admin=True)
 
     async def unmarked(self, consumer: str, message_ids: Sequence[str]) -> set[str]:
@@ -646,7 +627,7 @@ class SqlStore(SqlWriter):
 
     async def schedules(self) -> Sequence[ScheduleRecord]:
         """Return the records of the periodic tasks."""
-        return await self._dialect.read(partial(schedules.read, location=self._dialect.location))
+        return await self._dialect.read(schedules.read)
 
     async def advance_schedule(
         self, record: ScheduleRecord, ticks: Sequence[Kept], skipped: Sequence[datetime]
@@ -674,10 +655,6 @@ class SqlStore(SqlWriter):
 
     # Workers
 
-    async def may_record_workers(self) -> bool:
-        """Return whether the tables exist, and the role has a worker's grants on them."""
-        return bool(await self._dialect.read(lambda tx: tx.value("may-change-workers")))
-
     async def record_worker(self, worker: Worker, *, forget: Collection[str]) -> Mapping[str, str]:
         """Write a heartbeat and delete the named workers; return who has cancelled its attempts."""
         return await self._dialect.write(lambda tx: workers.record(tx, worker, forget))
@@ -687,7 +664,7 @@ class SqlStore(SqlWriter):
         return worker_records.decode_all(*await self._worker_records())
 
     async def _worker_records(self) -> tuple[list[tuple[str, datetime]], datetime]:
-        return await self._dialect.read(partial(workers.read, location=self._dialect.location))
+        return await self._dialect.read(workers.read)
 
     async def request_cancel(self, worker: str, message_id: str, *, actor: str) -> None:
         """Ask a worker to cancel its attempt."""
@@ -767,10 +744,9 @@ class SqlStore(SqlWriter):
             write = partial(erasing.apply_edits, edits=batch, actor=actor)
             await self._dialect.write(write, admin=True)
         counts = Counter(edit.trace for edit in edits)
-        with suppress(SchemaMismatch):  # the table is optional
-            if lost := worker_records.lost_with_key(await self.workers(), subject.key):
-                counts["records"] += len(lost)
-                await self._delete_workers(() if dry_run else lost)
+        if lost := worker_records.lost_with_key(await self.workers(), subject.key):
+            counts["records"] += len(lost)
+            await self._delete_workers(() if dry_run else lost)
         return counts
 
     async def _delete_workers(self, names: Collection[str]) -> None:

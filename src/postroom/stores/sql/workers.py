@@ -10,7 +10,6 @@ from datetime import datetime, timedelta
 from typing import assert_never
 
 from postroom._internal.clock import nearest_moment, span_micros
-from postroom.errors import SchemaMismatch
 from postroom.message import State
 from postroom.store.outcome import Dead, Retry, Sent, Settled
 from postroom.store.workers import HandOver, Worker, fingerprint
@@ -44,13 +43,8 @@ async def delete(tx: Transaction, names: Collection[str]) -> None:
         await tx.change("delete-cancels", worker=name)
 
 
-async def read(tx: Transaction, location: str) -> tuple[list[tuple[str, datetime]], datetime]:
+async def read(tx: Transaction) -> tuple[list[tuple[str, datetime]], datetime]:
     """Return each worker's JSON with the time of its heartbeat, and the store's time."""
-    if not await tx.value("may-read-workers"):
-        raise SchemaMismatch(
-            f"{location} has no table for workers that this role may read: run `postroom init`, "
-            "and grant select on it"
-        )
     records = [(report, nearest_moment(seen_at)) for report, seen_at in await tx.rows("workers")]
     return records, nearest_moment(await tx.value("store-time"))
 

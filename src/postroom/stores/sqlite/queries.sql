@@ -128,11 +128,6 @@ on conflict (consumer, key_hash) do update set
     version = excluded.version, gapless = 1, changed_at = excluded.changed_at
 where last.version = case when last.version < excluded.version then excluded.version - 1 end;
 
--- name: retain
-insert into postroom_version (consumer, key_hash, key, version, gapless, changed_at)
-values (:consumer, :key_hash, :key, :version, 1, :now)
-on conflict (consumer, key_hash) do update set version = excluded.version;
-
 -- name: has-epoch
 update postroom_lane set epoch = epoch
 where route = :route and number = :number and epoch = :epoch and owner is not null;
@@ -170,8 +165,8 @@ select count(*) from sqlite_master where type = 'table' and name = 'postroom_sch
 select count(*) from sqlite_master where type = 'table' and name = 'alembic_version';
 
 -- name: renew
-insert into postroom_relay (name, seen_at, lease, suspected_at, routes)
-values (:name, :now, :lease, null, :routes)
+insert into postroom_relay (name, seen_at, lease, suspected_at, routes, schema_version)
+values (:name, :now, :lease, null, :routes, {schema-version})
 on conflict (name) do update set
     seen_at = excluded.seen_at, lease = excluded.lease, suspected_at = null,
     routes = excluded.routes;
@@ -373,9 +368,6 @@ entry.seq / 4096 in (select value from json_each(:ranges));
 -- name: where-header_text
 instr(entry.headers, :header_text) > 0;
 
--- name: has-key-index
-select count(*) from sqlite_master where type = 'index' and name = 'postroom_outbox_sent_key';
-
 -- name: marked-among
 -- JSON has no binary values, so the keys come as one blob.
 with recursive wanted (start) as (
@@ -421,43 +413,22 @@ postroom_outbox as blocker indexed by postroom_outbox_blockers
 where blocker.blocks = 1 and blocker.key is not null
     and blocker.route = entry.route and blocker.key = entry.key;
 
--- name: may-read-schedules
-select count(*) from sqlite_master where type = 'table' and name = 'postroom_schedule';
-
--- name: may-read-workers
-select count(*) from sqlite_master where type = 'table' and name = 'postroom_worker';
-
 -- name: still-handed-over
 {has-row} and state = 'waiting' and error = :error;
-
--- name: may-read-positions
-select count(*) from sqlite_master where type = 'table' and name = 'postroom_position';
 
 -- name: add-positions
 insert into postroom_position (seq, first_seq)
 select json_extract(value, '$[0]'), json_extract(value, '$[1]') from json_each(:pairs);
-
--- name: has-failures
-select count(*) from sqlite_master where type = 'table' and name = 'postroom_failure';
-
--- name: may-prune-claims
-select count(*) from sqlite_master where type = 'table' and name = 'postroom_unique';
 
 -- name: prune-claims
 delete from postroom_unique where digest in (
     select digest from postroom_unique where expires_at <= :now order by expires_at limit :limit
 );
 
--- name: may-prune-debounces
-select count(*) from sqlite_master where type = 'table' and name = 'postroom_debounce';
-
 -- name: prune-debounces
 delete from postroom_debounce where digest in (
     select digest from postroom_debounce where expires_at <= :now order by expires_at limit :limit
 );
-
--- name: may-prune-failures
-{has-failures};
 
 -- name: record-failure
 insert into postroom_failure (failed_at, attempt, message_key, route, outcome, error)
@@ -552,8 +523,8 @@ where gapless = 0 and changed_at >= :after and changed_at < :before and {of-cons
 order by changed_at limit 1;
 
 -- name: record
-insert into postroom_audit (at, actor, action, detail, count)
-values (:now, :actor, :action, :detail, :count);
+insert into postroom_audit (at, actor, action, detail, count, schema_version)
+values (:now, :actor, :action, :detail, :count, {schema-version});
 
 -- name: catalog-columns
 select name, type, dflt_value is not null, pk from pragma_table_info(:name);

@@ -36,8 +36,9 @@ class PausingTests(StoreHooks):
         store, route, reason = stage.store, "r" * 255, "é" * (MAX_PAUSE_REASON // 2)
 
         changed = await asyncio.gather(
-            *(store.pause(route, actor="€" * 200, reason=reason) for _ in range(2))
+            *(store.pause(route, actor="€" * 200, reason=reason, cause="failover") for _ in "ab")
         )
 
         assert sorted(changed) == [False, True]
-        assert [(pause.route, pause.reason) for pause in await store.pauses()] == [(route, reason)]
+        (pause,) = await store.pauses()
+        assert (pause.route, pause.reason, pause.cause) == (route, reason, "failover")

@@ -6,9 +6,8 @@ from datetime import datetime
 
 from postroom.desk.desk import Desk
 from postroom.message import State
-from postroom.store import Kept, Query, inbox_route
+from postroom.store import Kept, Pruned, Query, inbox_route
 from postroom.store.outcome import Dead, Retry
-from postroom.store.reserved_rows import prune_sentence
 from postroom.testing.conformance.stage import SECOND, Stage, StoreHooks, message
 from postroom.testing.conformance.store_admin import one_of_each
 
@@ -75,7 +74,10 @@ class PruningTests(StoreHooks):
         (record,) = await stage.store.audit(limit=9)
         assert (record.actor, record.action, record.count) == ("ada", "prune", 32)
         moment = later.isoformat()
-        assert prune_sentence(record.detail) == f"sent before {moment}, inbox before {moment}"
+        assert record.detail == f"sent before {moment}, inbox before {moment}"
+        await prune(stage, later + SECOND, later + SECOND)  # deletes nothing
+        pruned = Pruned(sent_before=later, inbox_before={"shipping": later})
+        assert await stage.store.pruned() == pruned
 
     async def test_a_consumer_may_have_a_window_of_its_own(self, stage: Stage) -> None:
         for consumer in ("billing", "billing ", "shipping"):

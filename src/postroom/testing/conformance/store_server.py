@@ -18,7 +18,6 @@ class ServerTests(StoreHooks):
         assert not await store.pending_migrations()
         assert not await store.uses_alembic()
         assert not await store.server_problems()
-        assert await store.may_record_workers()
 
     async def test_a_transaction_is_found_in_its_database(self, stage: Stage) -> None:
         here = await stage.store.located()

@@ -43,7 +43,6 @@ class WorkerTests(StoreHooks):
         stage.clock.advance(timedelta(hours=1))
         expected = _worker(stage, "a'\0é")
 
-        assert await store.may_record_workers()
         for _ in range(2):
             assert await store.record_worker(skewed, forget=()) == {}
         assert list(await store.workers()) == [expected]

@@ -15,7 +15,6 @@ async def workers(context: Context) -> Response:
     """List the running attempts, the tasks and types, and the processes."""
     target = await context.target()
     sources = await Sources(target.postroom, target.consumers).open()
-    await sources.check_migrations()
     records = await read_workers(sources)
     processes = [worker for _, worker in records]
     skipped = [

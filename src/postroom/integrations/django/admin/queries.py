@@ -71,7 +71,6 @@ class Running:
 async def read_attempts(postroom: Postroom) -> Running:
     """Return what the workers list."""
     sources = Sources(postroom)
-    await sources.check_migrations()
     workers = [worker for _, worker in await read_workers(sources)]
     return Running(workers=workers, at=await postroom.store.now(), warnings=sources.notices)
 

@@ -1,0 +1,40 @@
+-- Older processes do not write `schema_version`, so they can get no lease and make no audited
+-- change, even on an open connection. The constraint fails while one of them has a lease.
+delete from postroom_relay
+where abs(datediff_big(microsecond, '19700101', sysutcdatetime()) - seen_at) > lease;
+alter table postroom_relay add schema_version int not null default 0
+    constraint postroom_stop_old_relays check (schema_version > 0);
+alter table postroom_audit add schema_version int not null constraint postroom_audit_older default 0;
+alter table postroom_audit drop constraint postroom_audit_older;
+
+-- The routes, consumers and periodic tasks that are paused.
+create table postroom_pause (
+    route varbinary(900) not null,
+    since bigint not null,
+    cause varbinary(16) not null,
+    actor varbinary(max) not null,
+    reason varbinary(max) not null,
+    constraint postroom_pause_pk primary key (route)
+);
+
+-- The latest cutoff of the prunes that have deleted something.
+create table postroom_prune (
+    subject varbinary(16) not null,
+    consumer varbinary(255) not null,
+    cutoff bigint not null,
+    constraint postroom_prune_pk primary key (subject, consumer)
+);
+
+-- How long a consumer's inbox rows must stay, for whoever prunes.
+create table postroom_retention (
+    consumer varbinary(255) not null,
+    retention bigint not null,
+    constraint postroom_retention_pk primary key (consumer)
+);
+
+-- The time of the last token that a consumer's rate limit has given out.
+create table postroom_rate_limit (
+    consumer varbinary(255) not null,
+    reserved_until bigint not null,
+    constraint postroom_rate_limit_pk primary key (consumer)
+);

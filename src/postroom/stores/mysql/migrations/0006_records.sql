@@ -1,0 +1,60 @@
+-- Each statement commits, so each can be repeated; MySQL has no ADD COLUMN IF NOT EXISTS.
+-- Writers queue behind a statement that waits for a table's lock, so it gives up quickly.
+set @own_timeout = @@session.lock_wait_timeout, session lock_wait_timeout = 1;
+
+-- Older processes do not write `schema_version`, so they can get no lease and make no audited
+-- change, even on an open connection. The constraint fails while one of them has a lease.
+delete from postroom_relay
+where abs(timestampdiff(microsecond, '1970-01-01', utc_timestamp(6)) - seen_at) > lease;
+set @step = (
+    select if(count(*), 'do 0', 'alter table postroom_relay add column schema_version int not null default 0,
+        add constraint postroom_stop_old_relays check (schema_version > 0)')
+    from information_schema.columns
+    where table_schema = database() and table_name = 'postroom_relay'
+        and column_name = 'schema_version'
+);
+prepare step from @step;
+execute step;
+set @step = (
+    select if(count(*), 'do 0', 'alter table postroom_audit add column schema_version int not null')
+    from information_schema.columns
+    where table_schema = database() and table_name = 'postroom_audit'
+        and column_name = 'schema_version'
+);
+prepare step from @step;
+execute step;
+
+deallocate prepare step;
+set session lock_wait_timeout = @own_timeout;
+
+-- The routes, consumers and periodic tasks that are paused.
+create table if not exists postroom_pause (
+    route varbinary(900) not null,
+    since bigint not null,
+    cause varchar(16) not null,
+    actor longtext not null,
+    reason longtext not null,
+    primary key (route)
+) engine = InnoDB charset = utf8mb4 collate = utf8mb4_bin row_format = dynamic;
+
+-- The latest cutoff of the prunes that have deleted something.
+create table if not exists postroom_prune (
+    subject varbinary(16) not null,
+    consumer varbinary(255) not null,
+    cutoff bigint not null,
+    primary key (subject, consumer)
+) engine = InnoDB;
+
+-- How long a consumer's inbox rows must stay, for whoever prunes.
+create table if not exists postroom_retention (
+    consumer varbinary(255) not null,
+    retention bigint not null,
+    primary key (consumer)
+) engine = InnoDB;
+
+-- The time of the last token that a consumer's rate limit has given out.
+create table if not exists postroom_rate_limit (
+    consumer varbinary(255) not null,
+    reserved_until bigint not null,
+    primary key (consumer)
+) engine = InnoDB;

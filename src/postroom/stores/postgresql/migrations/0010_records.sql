@@ -1,0 +1,94 @@
+-- Writers queue behind a statement that waits for a table's lock, so each try gives up quickly.
+-- A session that has its own lock_timeout gets one try.
+do $postroom$
+declare
+    own_timeout text := current_setting('lock_timeout');
+begin
+    for tries_left in reverse case own_timeout when '0' then 120 else 0 end .. 0 loop
+        begin
+            if own_timeout = '0' then
+                perform set_config('lock_timeout', '100ms', true);
+            end if;
+            lock table postroom_relay, postroom_audit;
+            exit;
+        exception when lock_not_available then
+            if tries_left = 0 then
+                raise;
+            end if;
+            perform pg_sleep(0.4);
+        end;
+    end loop;
+    perform set_config('lock_timeout', own_timeout, true);
+end
+$postroom$;
+
+-- Older processes do not write `schema_version`, so they can get no lease and make no audited
+-- change, even on an open connection. The constraint fails while one of them has a lease.
+delete from postroom_relay
+where abs(cast(date_part('epoch', clock_timestamp()) * 1000000 as bigint) - seen_at) > lease;
+alter table postroom_relay add column schema_version integer not null default 0
+    constraint stop_older_relays_and_workers check (schema_version > 0);
+alter table postroom_audit add column schema_version integer not null default 0;
+alter table postroom_audit alter schema_version drop default;
+
+-- The routes, consumers and periodic tasks that are paused.
+create table postroom_pause (
+    route text collate "C" primary key,
+    since bigint not null,
+    cause text not null,
+    actor text not null,
+    reason text not null
+);
+
+-- The latest cutoff of the prunes that have deleted something.
+create table postroom_prune (
+    subject text collate "C" not null,
+    consumer text collate "C" not null,
+    cutoff bigint not null,
+    primary key (subject, consumer)
+);
+
+-- How long a consumer's inbox rows must stay, for whoever prunes.
+create table postroom_retention (
+    consumer text collate "C" primary key,
+    retention bigint not null
+);
+
+-- The time of the last token that a consumer's rate limit has given out.
+create table postroom_rate_limit (
+    consumer text collate "C" primary key,
+    reserved_until bigint not null
+) with (fillfactor = 25);
+
+-- Roles keep their jobs: a privilege on an older table tells which job a role has.
+do $postroom$
+declare
+    records regclass[] := array[
+        'postroom_pause', 'postroom_prune', 'postroom_retention', 'postroom_rate_limit'
+    ];
+    needed record;
+begin
+    for needed in
+        select distinct job.privileges, array_to_string(job.targets, ', ') as targets, held.grantee
+        from (
+            values
+                (cast('postroom_lane' as regclass), 'SELECT', 'select', records),
+                ('postroom_relay', 'SELECT', 'select', records),
+                ('postroom_relay', 'INSERT', 'select, insert, update, delete', records),
+                ('postroom_audit', 'INSERT', 'select, insert, update, delete', records),
+                ('postroom_version', 'INSERT', 'select, insert, update', array[
+                    cast('postroom_retention' as regclass)
+                ])
+        ) as job (source, privilege, privileges, targets)
+        join pg_class as source on source.oid = job.source
+        join aclexplode(coalesce(source.relacl, acldefault('r', source.relowner))) as held
+            on held.privilege_type = job.privilege
+        where held.grantee <> (select oid from pg_roles where rolname = current_user)
+    loop
+        execute concat(
+            'grant ', needed.privileges, ' on ', needed.targets, ' to ',
+            case needed.grantee when 0 then 'public' else cast(cast(needed.grantee as regrole) as text) end
+        );
+    end loop;
+end
+$postroom$;

@@ -1,0 +1,38 @@
+-- Older processes do not write `schema_version`, so they can get no lease and make no audited
+-- change, even on an open connection. The constraint fails while one of them has a lease.
+delete from postroom_relay
+where abs(cast((julianday('now') - 2440587.5) * 86400000000 as integer) - seen_at) > lease;
+alter table postroom_relay add column schema_version integer not null default 0
+    constraint stop_older_relays_and_workers check (schema_version > 0);
+alter table postroom_audit add column schema_version integer not null default 0;
+create trigger postroom_audit_writer before insert on postroom_audit when new.schema_version = 0
+begin select raise(abort, 'the tables are newer than this Postroom: upgrade Postroom'); end;
+
+-- The routes, consumers and periodic tasks that are paused.
+create table postroom_pause (
+    route text not null primary key,
+    since integer not null,
+    cause text not null,
+    actor text not null,
+    reason text not null
+) without rowid;
+
+-- The latest cutoff of the prunes that have deleted something.
+create table postroom_prune (
+    subject text not null,
+    consumer text not null,
+    cutoff integer not null,
+    primary key (subject, consumer)
+) without rowid;
+
+-- How long a consumer's inbox rows must stay, for whoever prunes.
+create table postroom_retention (
+    consumer text not null primary key,
+    retention integer not null
+) without rowid;
+
+-- The time of the last token that a consumer's rate limit has given out.
+create table postroom_rate_limit (
+    consumer text not null primary key,
+    reserved_until integer not null
+) without rowid;
