@@ -26,6 +26,8 @@ REPLAY = "postroom-replay"
 """The header that a relay adds to a replay of a sent message; its value is the row's seq."""
 SENSITIVE = "postroom-sensitive"
 """The header of a message whose payload is never displayed or archived, nor kept once done."""
+CLAIMS = "unique-claims"
+"""The header of a delayed unique put: the digests of the claims that it may have, in hex."""
 FIELDS = "postroom-fields"
 """The header that stores `Message.broker_fields`; a driver converts it, and does not send it."""
 _VERSION = 7

@@ -23,7 +23,7 @@ from postroom.codecs.encoding import (
     is_sensitive_event,
     may_block,
 )
-from postroom.codecs.unique import Unique, continues_claim, pop_unique
+from postroom.codecs.unique import DIVIDED, Unique, continues_claim, pop_unique
 from postroom.codecs.validation import check, check_moment
 from postroom.connections import (
     AsyncConnection,
@@ -39,7 +39,7 @@ from postroom.connections.detect import unwrapped
 from postroom.connections.tenants import tenant_check
 from postroom.connections.transaction import JoinedTransaction, join, join_async
 from postroom.errors import InvalidMessage, NoTransaction, PutRefused, RefusedForGood, SettingsError
-from postroom.message import FIELDS, SENSITIVE, Limits, Message
+from postroom.message import CLAIMS, FIELDS, SENSITIVE, Limits, Message
 from postroom.route import Route, Routes, type_title
 from postroom.store import Addressed, Writer, consumer_of
 from postroom.store.external import check_message
@@ -178,18 +178,31 @@ class _BaseOutbox:
             raise
         return messages
 
+    async def _cancel(self, connection: object, message_ids: tuple[str, ...]) -> int:
+        store = self._encoder.store
+
+        async def cancel(joined: JoinedTransaction, ids: tuple[str, ...]) -> int:
+            for statement in store.free_claims(ids):
+                if not await joined.run(statement):
+                    break
+            return await joined.run(store.cancel(ids))
+
+        return await self._change(connection, message_ids, cancel)
+
     async def _move(
         self, connection: object, message_ids: tuple[str, ...], deliver_at: datetime
     ) -> int:
         check_moment("deliver_at", deliver_at)
         move = self._encoder.store.move
-        return await self._change(connection, message_ids, lambda ids: move(ids, deliver_at))
+        return await self._change(
+            connection, message_ids, lambda joined, ids: joined.run(move(ids, deliver_at))
+        )
 
     async def _change(
         self,
         connection: object,
         message_ids: tuple[str, ...],
-        statement_for: Callable[[tuple[str, ...]], Statement],
+        change: Callable[[JoinedTransaction, tuple[str, ...]], Awaitable[int]],
     ) -> int:
         """Cancel or move the messages that are not due yet; return their number."""
         joined = await self._join(connection)
@@ -200,7 +213,7 @@ class _BaseOutbox:
         ]
         count = 0
         for ids in in_time:
-            count += min(await joined.run(statement_for(ids)), len(ids))
+            count += min(await change(joined, ids), len(ids))
         return count
 
 
@@ -237,9 +250,10 @@ class SyncOutbox(_BaseOutbox):
         """Delete scheduled messages; return how many of them had not become due yet.
 
         Messages that were already due are not affected. Like `put`, this commits or rolls back with
-        the caller's transaction, and no relay sends the messages until that ends.
+        the caller's transaction, and no relay sends the messages until that ends. The `unique`
+        value of a deleted message can be put again.
         """
-        return at_once(self._change(connection, message_ids, self._encoder.store.cancel))
+        return at_once(self._cancel(connection, message_ids))
 
     def move(self, connection: SyncConnection, *message_ids: str, deliver_at: datetime) -> int:
         """Reschedule scheduled messages; return how many of them had not become due yet.
@@ -303,7 +317,7 @@ class Outbox(_BaseOutbox):
 
         The same as `SyncOutbox.cancel`, awaited.
         """
-        return await self._change(connection, message_ids, self._encoder.store.cancel)
+        return await self._cancel(connection, message_ids)
 
     @must_await
     async def move(
@@ -390,15 +404,17 @@ async def _claim(
             claimed.append(digest)
         return digest in claimed
 
+    def unclaim(scope: str) -> Awaitable[int]:
+        return joined.run(store.unclaim(encoder.digest(message, unique, scope)))
+
     try:
-        if continues_claim(message):
-            scope, _ = unique.scopes(message)[-1]
-            if is_first := await claim(f"{scope} after {message.headers.get(CAUSATION)}"):
-                await joined.run(store.unclaim(encoder.digest(message, unique, scope)))
-                await claim(scope)
-        else:
-            is_first = await _claim_scopes(claim, message, unique)
-        if is_first:
+        if await (
+            _claim_again(claim, unclaim, message, unique)
+            if continues_claim(message)
+            else _claim_scopes(claim, message, unique)
+        ):
+            if message.deliver_at is not None:
+                await joined.run(store.assign_claims(claimed, message.id))
             if insert is not None:
                 await joined.run(insert)
             return True
@@ -411,13 +427,29 @@ async def _claim(
     return False
 
 
+async def _claim_again(
+    claim: Callable[[str], Awaitable[bool]],
+    unclaim: Callable[[str], Awaitable[int]],
+    message: Message,
+    unique: Unique,
+) -> bool:
+    """Pass a running call's claims to the one call that it defers with its own value."""
+    *wider, (own, is_separate) = unique.scopes(message)
+    if not await claim(f"{own} after {message.headers.get(CAUSATION)}"):
+        return False
+    for scope in [wider[-1][0], own] if is_separate is False else [own]:
+        await unclaim(scope)
+        await claim(scope)
+    return True
+
+
 async def _claim_scopes(
     claim: Callable[[str], Awaitable[bool]], message: Message, unique: Unique
 ) -> bool:
     is_first = await claim(message.type)
     for (wider, _), (scope, is_separate) in pairwise(unique.scopes(message)):
         # A claim without this marker, as of an earlier release, counts for every narrower scope.
-        is_divided = not await claim(f"{wider}:per-module")
+        is_divided = not await claim(wider + DIVIDED)
         is_new = await claim(scope)
         if is_new and not is_first and is_divided and is_separate is None:
             raise PutRefused(
@@ -616,7 +648,7 @@ class _Encoder:
         if unique is not None and messages:
             if unique.until_start:
                 self._require_debounce(messages[0].type)
-            messages = (unique.marked(messages[0]),)
+            messages = (self._with_claims(unique.marked(messages[0]), unique),)
         self._limits.check(messages)
         if self._external:
             self._check_external(messages)
@@ -648,6 +680,15 @@ class _Encoder:
         capture = captures.get(id(self.store))
         salt = b"" if capture is None else capture.salt(message, until_start=unique.until_start)
         return unique.digest(scope, salt)
+
+    def _with_claims(self, message: Message, unique: Unique) -> Message:
+        """Name the claims in a message that can be cancelled; they have no index by message."""
+        if message.deliver_at is None or unique.until_start:
+            return message
+        scopes = [scope for scope, _ in unique.scopes(message)]
+        scopes += [scope + DIVIDED for scope in scopes[:-1]]
+        digests = " ".join(self.digest(message, unique, scope).hex() for scope in scopes)
+        return message.with_headers({**message.headers, CLAIMS: digests})
 
     def id_groups(self, message_ids: tuple[str, ...]) -> list[tuple[str, ...]]:
         """Return the distinct ids, grouped into the statements that cancel or move them.

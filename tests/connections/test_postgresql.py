@@ -112,7 +112,7 @@ async def test_a_failed_transaction_is_refused_and_then_serves_again(
 @pytest.mark.soak_except("Session-psycopg2", "asyncpg", "psycopg")
 @kinds
 async def test_missing_tables_are_said(place: Sandbox, kind: Kind) -> None:
-    place.query("drop table postroom_outbox")
+    place.query("drop table postroom_outbox cascade")
     async with kind.connect(place, place.store) as shop:
         await shop.begin()
         with pytest.raises(Exception, match="postroom_outbox") as caught:

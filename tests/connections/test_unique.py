@@ -1,6 +1,7 @@
 """A unique put and its claim share the caller's transaction, over every kind of connection."""
 
 from contextlib import suppress
+from datetime import UTC, datetime, timedelta
 
 import pytest
 
@@ -32,6 +33,31 @@ async def test_only_the_first_put_that_stays_is_written(shop):
     assert in_same_transaction == in_later_transaction == ()
     assert shop.watcher.messages() == [placed.id]
     assert shop.watcher.orders() == ["first", "second"]
+
+
+async def test_a_cancelled_message_can_be_put_again(shop):
+    later = datetime.now(UTC) + timedelta(hours=1)
+    reminder = {"unique": "remind:a", "deliver_at": later, "unique_per": ["tenant"]}
+    acme, bolt = ({**reminder, "headers": {"tenant": name}} for name in ("acme", "bolt"))
+    await shop.begin()
+    (first,) = await shop.put(OrderPlaced("a"), **acme)
+    (other,) = await shop.put(OrderPlaced("a"), **bolt)
+    await shop.commit()
+    await shop.begin()
+    assert await shop.cancel(first.id) == 1
+    await shop.rollback()
+
+    await shop.begin()
+    before = await shop.put(OrderPlaced("a"), **acme)
+    assert await shop.cancel(first.id) == 1
+    of_other_tenant = await shop.put(OrderPlaced("a"), **bolt)
+    (second,) = await shop.put(OrderPlaced("a"), **acme)
+    assert await shop.cancel(first.id) == 0
+    afterwards = await shop.put(OrderPlaced("a"), **acme)
+    await shop.commit()
+
+    assert before == of_other_tenant == afterwards == ()
+    assert shop.watcher.messages() == [other.id, second.id]
 
 
 @first_client_group

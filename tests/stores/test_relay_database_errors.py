@@ -64,7 +64,7 @@ async def test_it_outlives_schema_changes_on_sqlite(sqlite_store, put):
 
 
 async def test_missing_tables_still_stop_it_at_the_start(sandbox):
-    await sandbox.sql("drop table postroom_schema")
+    await sandbox.sql("drop table postroom_schema cascade")
 
     async with closing_driver(MemoryBroker()) as broker:
         await broker.open()

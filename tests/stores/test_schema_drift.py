@@ -9,11 +9,11 @@ COMMON = {
     "drop index postroom_outbox_ready": "postroom_outbox_ready",
     "drop index postroom_outbox_stored": "postroom_outbox_stored",
     "drop index postroom_outbox_dead; create index other on postroom_outbox (seq)": "outbox_dead",
-    "drop table postroom_start": "table postroom_start is missing",
     "alter table postroom_audit rename actor to who": "postroom_audit.actor is missing",
 }
 POSTGRESQL = {
     **COMMON,
+    "drop table postroom_start cascade": "table postroom_start is missing",
     "alter table postroom_inbox drop constraint postroom_inbox_pkey": "postroom_inbox_pkey",
     "alter table postroom_outbox drop constraint postroom_outbox_id_route_key": "(id, route)",
     "alter table postroom_lane drop orphaned": "orphaned is missing",
@@ -25,6 +25,7 @@ POSTGRESQL = {
 }
 SQLITE = {
     **COMMON,
+    "drop table postroom_start": "table postroom_start is missing",
     "drop table postroom_lane; create table postroom_lane "
     "(route text, number integer, owner text, epoch integer default 0)": "postroom_lane_pkey",
 }
@@ -46,7 +47,7 @@ async def check(store, run, change, expected):
     "alter table postroom_inbox set unlogged",
     "alter table postroom_outbox alter version type integer",
     "drop index postroom_outbox_dead; create index other on postroom_outbox (seq)",
-    "drop table postroom_start",
+    "drop table postroom_start cascade",
 )
 @pytest.mark.parametrize("change", POSTGRESQL)
 async def test_drift_on_postgresql(sandbox, change):

@@ -137,7 +137,8 @@ async def clock_skew(about: str, store: Store) -> Finding | None:
 
 async def alembic(about: str, store: Store) -> Finding | None:
     """Point to the Alembic integration if the database has Alembic's version table."""
-    if not await store.uses_alembic():
+    # On PostgreSQL, the tables cannot be dropped that way.
+    if store.name == "postgresql" or not await store.uses_alembic():
         return None
     return Finding(
         about=about,

@@ -23,6 +23,8 @@ from postroom.route import task_name
 
 DEFAULT_WINDOW = timedelta(hours=24)
 UNTIL_START = "until_start"
+DIVIDED = ":per-module"
+"""Ends the name of a second claim, which says that a scope's narrower claims were taken too."""
 DEBOUNCE = "debounce"
 """The header of a put with `until_start`: a name for its type and value, and its message id."""
 _CLAIM = "task-claim"

@@ -132,6 +132,21 @@ class Writer(Protocol):
         """Return the statement that ends a claim which this transaction has taken."""
         ...
 
+    def assign_claims(self, digests: Collection[bytes], message_id: str) -> Statement:
+        """Return the statement that records whose claims this transaction has taken.
+
+        The record is void once such a claim is taken again, also by a release that ignores it.
+        """
+        ...
+
+    def free_claims(self, message_ids: Collection[str]) -> Sequence[Statement]:
+        """Return statements, to run until one counts 0, that end the claims of scheduled messages.
+
+        The messages stay scheduled until the transaction ends. Only the claims of the header
+        `CLAIMS` must be found, and other messages must need no privilege on the table of claims.
+        """
+        ...
+
     def join_call(
         self, digest: bytes, route: str, call: Message, grace: timedelta
     ) -> Sequence[Statement]:

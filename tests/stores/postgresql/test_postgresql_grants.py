@@ -14,7 +14,7 @@ import pytest
 
 from postroom.desk.desk import Desk
 from postroom.errors import StoreError
-from postroom.message import Message, State
+from postroom.message import CLAIMS, Message, State
 from postroom.store import Failure, Kept, Query
 from postroom.store.erasing import Subject
 from postroom.store.lane import Lane
@@ -133,9 +133,13 @@ async def plan(staff: RestrictedRole) -> None:
     """Cancel one message and move another; a relay sleeps and is woken."""
     store, later = staff.sandbox.stores[0], staff.sandbox.clock.now() + timedelta(days=1)
     ids = [uuid4().hex for _ in range(2)]
-    await staff.sandbox.put(*(replace(message(one), deliver_at=later) for one in ids))
+    headers = {CLAIMS: bytes(32).hex()}
+    await staff.sandbox.put(
+        *(replace(message(one), deliver_at=later, headers=headers) for one in ids)
+    )
     await staff.sandbox.sql("select setval('postroom_asleep', 9000000000000000)")
     async with connected(staff.address()) as connection, connection.transaction():
+        assert [await run(connection, one) for one in store.free_claims(ids[:1])] == [1, 0]
         assert await run(connection, store.cancel(ids[:1])) == 1
         assert await run(connection, store.move(ids, later)) == 1
         await debounce(connection, store)

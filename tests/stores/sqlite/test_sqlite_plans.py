@@ -151,6 +151,8 @@ PLANS = {
     ],
     "failures": ["INDEX postroom_failure_message (message_key=?)"],
     "trim-failures": ["PRIMARY KEY (rowid=?)", "INDEX postroom_failure_message (message_key=?)"],
+    "assign-claim": ["PRIMARY KEY (digest=?)"],
+    "free-claims": ["INDEX postroom_unique_message (message_key=?)", "(id=?)"],
     "unclaim": ["PRIMARY KEY (digest=?)"],
     "prune-claims": ["PRIMARY KEY (digest=?)", "INDEX postroom_unique_expiry (expires_at<?)"],
     "join-call": ["(id=? AND route=?)", "PRIMARY KEY (digest=?)"],

@@ -9,6 +9,8 @@ from postroom.stores.sql.migrations import record
 from postroom.stores.sql.queries import Migration, check_prefix
 
 _OBJECT = re.compile(r"^create (sequence|domain|function) (\w+)", re.MULTILINE)
+_GUARD = "use_ignore_tables"
+"""The function that keeps the tables from being dropped."""
 _LOCK = f"pg_advisory_xact_lock({MIGRATION_LOCK})"
 _REQUIRE_UTF8 = """\
 if current_setting('server_encoding') <> 'UTF8' then
@@ -71,6 +73,7 @@ class PostgresqlTables(Tables):
             # Even with IF NOT EXISTS, CREATE SCHEMA needs a privilege on the database.
             exists = f"select from pg_namespace where nspname = {_literal(schema)}"
             lines.append(_when(f"not exists ({exists})", f"create schema {identifier(schema)};"))
+        lines.append(queries(self._names)["drop-leftovers"] + ";")
         body = "\n\n".join([*lines, migration.sql.strip(), self._record(migration)])
         missing = f"not exists (select from pg_class where oid = {self._oid('schema')})"
         return _block(_when(missing, body))
@@ -115,6 +118,7 @@ class PostgresqlTables(Tables):
             lines.append(_when(f"{self._oid('outbox')} is not null", check))
         sql = "\n".join(one.sql for one in migrations(Names(None, self._prefix)))
         objects = [("table", name) for name in table_names(self._prefix)] + _OBJECT.findall(sql)
+        objects.sort(key=lambda found: found[1] != self._prefix + _GUARD)
         lines += [f"drop {kind} if exists {self._names.in_schema(name)};" for kind, name in objects]
         body = "\n".join(lines)
         return [_block(body if self._names.schema else _IN_CURRENT_SCHEMA.format(body))]

@@ -27,7 +27,7 @@ class Changes:
     starts: dict[Mark, Starts] = field(default_factory=dict)
     versions: dict[Mark, Version] = field(default_factory=dict)
     retentions: dict[str, timedelta] = field(default_factory=dict)
-    claims: dict[bytes, datetime] = field(default_factory=dict)
+    claims: dict[bytes, tuple[str | None, datetime]] = field(default_factory=dict)
     debounces: dict[bytes, tuple[str, datetime]] = field(default_factory=dict)
 
     def copy(self) -> Changes:
@@ -102,14 +102,28 @@ class Changes:
     def claim(self, digest: bytes, window: timedelta) -> int:
         """Claim a unique value, unless an unexpired claim has it."""
         now = self.clock.now()
-        if (self.claims.get(digest) or self.tables.claims.get(digest, now)) > now:
+        if (self.claims.get(digest) or self.tables.claims.get(digest, (None, now)))[1] > now:
             return 0
-        self.claims[digest] = now + window
+        self.claims[digest] = (None, now + window)
         return 1
 
     def unclaim(self, digest: bytes) -> int:
-        """Drop a claim of this transaction."""
-        return int(self.claims.pop(digest, None) is not None)
+        """End a claim."""
+        self.claims[digest] = (None, self.clock.now())
+        return 1
+
+    def assign(self, digests: Collection[bytes], message_id: str) -> int:
+        """Record the message of this transaction's claims."""
+        self.claims.update({digest: (message_id, self.claims[digest][1]) for digest in digests})
+        return len(digests)
+
+    def free_claims(self, message_ids: Collection[str]) -> int:
+        """End the claims of scheduled messages."""
+        rows = list(self._scheduled(message_ids))
+        self._change((row, row) for row in rows)  # locks them
+        ids = {row.message.id for row in rows}
+        claims = self.tables.claims | self.claims
+        return sum(self.unclaim(digest) for digest, (owner, _) in claims.items() if owner in ids)
 
     def join_call(self, digest: bytes, route: str, call: Message, grace: timedelta) -> int:
         """Lock the digest's call and return 1, if that is scheduled."""

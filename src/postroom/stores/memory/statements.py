@@ -56,6 +56,14 @@ class MemoryWriter(NeutralStore):
         """Return the statement that ends a claim which this transaction has taken."""
         return _statement("unclaim", lambda changes: changes.unclaim(digest))
 
+    def assign_claims(self, digests: Collection[bytes], message_id: str) -> Statement:
+        """Return the statement that records whose claims this transaction has taken."""
+        return _statement("assign-claim", lambda changes: changes.assign(digests, message_id))
+
+    def free_claims(self, message_ids: Collection[str]) -> Sequence[Statement]:
+        """Return the statement that ends the claims of scheduled messages."""
+        return [_statement("free-claims", lambda changes: changes.free_claims(message_ids))]
+
     def join_call(
         self, digest: bytes, route: str, call: Message, grace: timedelta
     ) -> Sequence[Statement]:

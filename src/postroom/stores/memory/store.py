@@ -544,7 +544,9 @@ class MemoryStore(MemoryBrowsing):
                 self._tables.record_prune(sent_before if sent else None, by_consumer)
                 self._tables.prune_failures(sent_before)
                 now, claims = self._clock.now(), self._tables.claims
-                self._tables.claims = {digest: end for digest, end in claims.items() if end > now}
+                self._tables.claims = {
+                    key: claim for key, claim in claims.items() if claim[1] > now
+                }
                 self._tables.debounces = {
                     digest: call for digest, call in self._tables.debounces.items() if call[1] > now
                 }

@@ -84,7 +84,8 @@ class Tables:
         self.server_records: dict[str, ServerRecord] = {}
         self.schedules: dict[tuple[str, str], ScheduleRecord] = {}
         """By consumer and name."""
-        self.claims: dict[bytes, datetime] = {}
+        self.claims: dict[bytes, tuple[str | None, datetime]] = {}
+        """The message, if it can be cancelled, and the end of each claim."""
         """When the claim of each unique put ends, by its digest."""
         self.debounces: dict[bytes, tuple[str, datetime]] = {}
         """By digest: the id of the latest call, and when that record expires."""

@@ -101,7 +101,7 @@ select route, iif(state = 'scheduled', 1, 0) from postroom_outbox with ({seek-id
 where id = :id;
 
 -- name: lock-scheduled-routes
-select route, expires_at from postroom_outbox with ({seek-id}, updlock, rowlock)
+select route, expires_at, headers from postroom_outbox with ({seek-id}, updlock, rowlock)
 where id = :id and state = 'scheduled';
 
 -- name: lock-scheduled
@@ -171,6 +171,13 @@ from postroom_outbox as entry with ({seek-id}, rowlock) where {one-row} and stat
 
 -- name: unclaim
 update postroom_unique set expires_at = 0 where digest = :digest;
+
+-- name: assign-claim
+update postroom_unique set message_key = :message_key, assigned_until = expires_at
+where digest = :digest;
+
+-- name: free-claims
+{unclaim} and message_key = :message_key and assigned_until = expires_at;
 
 -- name: mark
 {unless-duplicate};

@@ -69,7 +69,7 @@ consumer = unhex(:consumer) and key_hash = unhex(:key_hash);
 
 -- name: lock-scheduled-routes
 -- Locks gaps at REPEATABLE READ, but a query without a lock would start the caller's snapshot.
-{latest-rows} select route, expires_at from postroom_outbox force index (primary)
+{latest-rows} select route, expires_at, headers from postroom_outbox force index (primary)
 where id = unhex(:id) and state = 'scheduled' for update;
 
 -- name: overdue
@@ -155,6 +155,13 @@ where {one-row} and state = 'ready';
 
 -- name: unclaim
 update postroom_unique set expires_at = 0 where digest = unhex(:digest);
+
+-- name: assign-claim
+{latest-rows} update postroom_unique set message_key = unhex(:message_key), assigned_until = expires_at
+where digest = unhex(:digest);
+
+-- name: free-claims
+{latest-rows} {unclaim} and message_key = unhex(:message_key) and assigned_until = expires_at;
 
 -- name: claim-turn
 -- Waiting puts queue on this lock, because InnoDB would deadlock them after a rollback. That stays

@@ -6,6 +6,7 @@ then changed by their primary key. But such a query starts the transaction's sna
 not happen before the caller has taken its own locks.
 """
 
+import re
 from collections.abc import Awaitable, Callable, Iterator, Mapping, Sequence
 from contextlib import AbstractAsyncContextManager, nullcontext
 from dataclasses import dataclass
@@ -13,12 +14,14 @@ from functools import partial
 from typing import Any, ClassVar, cast
 
 from postroom._derived_ids import is_derived
+from postroom.message import CLAIMS
 from postroom.store.reserved_rows import worker_named_by
 from postroom.store.statement import Executor, Row
 from postroom.stores.polling.transaction import repeated
 from postroom.stores.rows import text_of
 from postroom.stores.sql.statements import Values
 
+_DIGEST = re.compile("[0-9a-f]{64}")
 _INSERT_BYTES = 1_000_000
 """The payload bytes after which the next row starts a new INSERT."""
 
@@ -145,7 +148,7 @@ async def _update(create: str, update: str, caller: Caller, row: Values) -> int:
 
 
 async def _lock_scheduled(caller: Caller, row: Values) -> Sequence[Sequence[Any]]:
-    """Return each scheduled row's route and expiry; with `routes-of`, no other row is locked."""
+    """Return each scheduled row's route, expiry and headers; `routes-of` spares other rows."""
     locked: list[Sequence[Any]] = []
     visible = await caller.rows(caller.sql["routes-of"], row) if "routes-of" in caller.sql else ()
     if not visible:
@@ -159,7 +162,7 @@ async def _lock_scheduled(caller: Caller, row: Values) -> Sequence[Sequence[Any]
 
 async def _overdue(rows: Sequence[Values], caller: Caller) -> int:
     """Count the due rows of one message; `rows` has its id with each route."""
-    locked = {text_of(route) for route, _ in await _lock_scheduled(caller, rows[0])}
+    locked = {text_of(route) for route, *_ in await _lock_scheduled(caller, rows[0])}
     return sum([await _count("overdue", caller, row) for row in rows if row["route"] in locked])
 
 
@@ -167,10 +170,17 @@ async def _reschedule(query: str, caller: Caller, row: Values) -> int:
     """Cancel or move a message."""
     locked = await _lock_scheduled(caller, row)
     moment = row.get("deliver_at")
-    routes = [route for route, end in locked if moment is None or end is None or end > moment]
+    routes = [route for route, end, _ in locked if moment is None or end is None or end > moment]
     for route in routes:
         await caller.change(caller.sql[query], {**row, "route": route})
     return len(routes)
+
+
+async def _free_claims(caller: Caller, row: Values) -> int:
+    locked = await _lock_scheduled(caller, row)
+    named = text_of(locked[0][2]).partition(f'"{CLAIMS}"')[2] if locked else ""
+    claims = [{**row, "digest": bytes.fromhex(digits)} for digits in _DIGEST.findall(named)]
+    return sum([await _change("free-claims", caller, claim) for claim in claims])
 
 
 async def _hurry(caller: Caller, row: Values) -> int:
@@ -193,6 +203,8 @@ _STEPS: Mapping[str, Callable[[Caller, Values], Awaitable[int]]] = {
     "unmark": partial(_change, "unmark"),
     "claim": lambda caller, row: caller.claim(row),
     "unclaim": partial(_change, "unclaim"),
+    "assign-claim": partial(_change, "assign-claim"),
+    "free-claims": _free_claims,
     "join-call": lambda caller, row: caller.join_call(row),
     "assign-call": partial(_change, "assign-call"),
     "schedule-call": partial(_change, "schedule-call"),

@@ -155,6 +155,27 @@ where id = cast(:id as text) and route = cast(:route as text) and state || '' = 
 -- name: unclaim
 update postroom_unique set expires_at = 0 where digest = cast(:digest as bytea);
 
+-- name: assign-claim
+update postroom_unique set message_key = cast(:message_key as bytea), assigned_until = expires_at
+where digest = cast(:digest as bytea) and {planned-each-time};
+
+-- name: lock-claimants
+select 1 from postroom_outbox
+where id = any (cast(:id as text[])) and state = 'scheduled'
+    and strpos(headers, '"unique-claims"') > 0 and {planned-each-time}
+for update;
+
+-- name: free-claims
+with named as materialized (
+    select decode(digits[1], 'hex') as digest, sha256(convert_to(id, 'UTF8')) as message_key
+    from postroom_outbox,
+        regexp_matches(split_part(headers, '"unique-claims"', 2), '[0-9a-f]{64}', 'g') as digits
+    where id = any (cast(:id as text[])) and state = 'scheduled'
+)
+update postroom_unique set expires_at = 0
+where digest = any (array(select digest from named)) and assigned_until = expires_at
+    and message_key in (select message_key from named) and {planned-each-time};
+
 -- name: mark
 -- The microseconds of the time are a nonce by which `unmark` identifies the row.
 insert into postroom_inbox (consumer, message_key, message_id, handled_at)
@@ -332,6 +353,19 @@ where datname = current_database() and cast(oid as bigint) = cast(:number as big
 
 -- name: encoding
 select current_setting('server_encoding');
+
+-- name: drop-leftovers
+-- DROP TABLE leaves these, and the first migration would fail on them.
+do $postroom$
+begin
+    if to_regtype('postroom_state') is not null and to_regclass('postroom_outbox') is null then
+        drop function if exists postroom_wake, postroom_seen, postroom_behind;
+        drop sequence if exists postroom_place, postroom_asleep;
+        drop domain if exists postroom_lane_number, postroom_state, postroom_delayed_state,
+            postroom_id, postroom_route, postroom_key;
+    end if;
+end
+$postroom$;
 
 -- name: tables
 -- Reading pg_class refreshes the catalog cache, which may predate a migration that was waited for.

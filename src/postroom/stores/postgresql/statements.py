@@ -29,6 +29,7 @@ _ARRAYS = {
 _MARKS = {"mark", "mark-behind"}
 _SECOND = 1_000_000
 _MANY = {"cancel", "move", "overdue", "mark-many", "mark-many-behind", "keep", "has-epoch"}
+_MANY |= {"lock-claimants", "free-claims"}
 
 # Not `secrets`, whose system call releases the GIL, nor the shared generator, which users may seed.
 _nonces = random.Random()  # noqa: S311

@@ -181,6 +181,11 @@ class PostgresqlStore(ServerStore):
     def _statement(self, name: str, rows: Sequence[Values]) -> Statement:
         return statements.statement(self._sql, name, rows, self._now())
 
+    def free_claims(self, message_ids: Collection[str]) -> Sequence[Statement]:
+        """Look for claims first: a statement needs its privileges even if it changes no row."""
+        rows: list[Values] = [{"id": one} for one in message_ids]
+        return [self._statement("lock-claimants", rows), self._statement("free-claims", rows)]
+
     def join_call(
         self, digest: bytes, route: str, call: Message, grace: timedelta
     ) -> Sequence[Statement]:

@@ -83,6 +83,8 @@ async def migrate(dialect: Dialect, migrations: Sequence[Migration], driver: str
             return []
         empty = first == migrations[0]
         batch = remaining if empty else [first]
+        if empty and "drop-leftovers" in tx.sql:
+            await tx.script(tx.sql["drop-leftovers"])
         if not empty and (first.stops_older_processes or first.converts):
             await _upgrade(tx, first, driver)
         for migration in batch:

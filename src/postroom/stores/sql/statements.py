@@ -13,6 +13,7 @@ from postroom.store.outcome import Dead, Retry
 from postroom.store.statement import Scalar, Statement
 from postroom.store.workers import HandOver
 from postroom.stores.neutral import NeutralStore
+from postroom.stores.rows import digest as digest_of
 from postroom.stores.rows import marked_error, message_mark, micros, new_row, seen_key, storable
 
 Values = Mapping[str, Scalar]
@@ -45,6 +46,16 @@ class SqlWriter(NeutralStore):
     def unclaim(self, digest: bytes) -> Statement:
         """Return the statement that ends a claim which this transaction has taken."""
         return self._statement("unclaim", [{"digest": digest}])
+
+    def assign_claims(self, digests: Collection[bytes], message_id: str) -> Statement:
+        """Return the statement that records whose claims this transaction has taken."""
+        owner = {"message_key": digest_of(message_id)}
+        return self._statement("assign-claim", [{"digest": one, **owner} for one in digests])
+
+    def free_claims(self, message_ids: Collection[str]) -> Sequence[Statement]:
+        """Return the statement that ends the claims of scheduled messages."""
+        rows: list[Values] = [{"id": one, "message_key": digest_of(one)} for one in message_ids]
+        return [self._statement("free-claims", rows)]
 
     def join_call(
         self, digest: bytes, route: str, call: Message, grace: timedelta

@@ -62,6 +62,16 @@ where id = :id and route = :route and +state = 'ready';
 -- name: unclaim
 update postroom_unique set expires_at = 0 where digest = :digest;
 
+-- name: assign-claim
+update postroom_unique set message_key = :message_key, assigned_until = expires_at
+where digest = :digest;
+
+-- name: free-claims
+-- By an index, because SQLite before 3.41 cannot read the header's hex.
+update postroom_unique set expires_at = 0
+where message_key = :message_key and assigned_until = expires_at
+    and exists (select 1 from postroom_outbox where id = :id and +state = 'scheduled');
+
 -- name: mark
 insert into postroom_inbox (consumer, message_key, message_id, handled_at)
 values (:consumer, :message_key, :message_id, :now)

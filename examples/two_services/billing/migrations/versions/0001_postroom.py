@@ -7,7 +7,7 @@ down_revision = None
 
 
 def upgrade() -> None:
-    upgrade_tables(version=9)
+    upgrade_tables(version=10)
 
 
 def downgrade() -> None:

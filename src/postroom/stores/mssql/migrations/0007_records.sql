@@ -7,6 +7,11 @@ alter table postroom_relay add schema_version int not null default 0
 alter table postroom_audit add schema_version int not null constraint postroom_audit_older default 0;
 alter table postroom_audit drop constraint postroom_audit_older;
 
+-- Which delayed message has a claim: the SHA-256 of its id. The record counts only while
+-- `assigned_until` equals `expires_at`, so whoever takes the claim again makes the record void.
+alter table postroom_unique add message_key binary(32) null;
+alter table postroom_unique add assigned_until bigint null;
+
 -- The routes, consumers and periodic tasks that are paused.
 create table postroom_pause (
     route varbinary(900) not null,

@@ -24,6 +24,18 @@ set @step = (
 prepare step from @step;
 execute step;
 
+-- Which delayed message has a claim: the SHA-256 of its id. The record counts only while
+-- `assigned_until` equals `expires_at`, so whoever takes the claim again makes the record void.
+set @step = (
+    select if(count(*), 'do 0', 'alter table postroom_unique add column message_key binary(32),
+        add column assigned_until bigint')
+    from information_schema.columns
+    where table_schema = database() and table_name = 'postroom_unique'
+        and column_name = 'message_key'
+);
+prepare step from @step;
+execute step;
+
 deallocate prepare step;
 set session lock_wait_timeout = @own_timeout;
 

@@ -9,7 +9,7 @@ begin
             if own_timeout = '0' then
                 perform set_config('lock_timeout', '100ms', true);
             end if;
-            lock table postroom_relay, postroom_audit;
+            lock table postroom_unique, postroom_relay, postroom_audit;
             exit;
         exception when lock_not_available then
             if tries_left = 0 then
@@ -30,6 +30,11 @@ alter table postroom_relay add column schema_version integer not null default 0
     constraint stop_older_relays_and_workers check (schema_version > 0);
 alter table postroom_audit add column schema_version integer not null default 0;
 alter table postroom_audit alter schema_version drop default;
+
+-- Which delayed message has a claim: the SHA-256 of its id. The record counts only while
+-- `assigned_until` equals `expires_at`, so whoever takes the claim again makes the record void.
+alter table postroom_unique add column message_key bytea;
+alter table postroom_unique add column assigned_until bigint;
 
 -- The routes, consumers and periodic tasks that are paused.
 create table postroom_pause (
@@ -76,6 +81,22 @@ begin
                 ('postroom_relay', 'SELECT', 'select', records),
                 ('postroom_relay', 'INSERT', 'select, insert, update, delete', records),
                 ('postroom_audit', 'INSERT', 'select, insert, update, delete', records),
+                ('postroom_outbox', 'DELETE', 'select, update', array[
+                    cast('postroom_unique' as regclass)
+                ]),
+                -- Earlier releases also ran without the grants of these four rows.
+                ('postroom_relay', 'INSERT', 'select, insert, update', array[
+                    cast('postroom_server' as regclass)
+                ]),
+                ('postroom_relay', 'INSERT', 'select, insert, update, delete', array[
+                    cast('postroom_worker' as regclass), 'postroom_cancel'
+                ]),
+                ('postroom_relay', 'SELECT', 'select', array[
+                    cast('postroom_server' as regclass), 'postroom_worker', 'postroom_cancel'
+                ]),
+                ('postroom_lane', 'UPDATE', 'select, insert, delete', array[
+                    cast('postroom_failure' as regclass), 'postroom_position'
+                ]),
                 ('postroom_version', 'INSERT', 'select, insert, update', array[
                     cast('postroom_retention' as regclass)
                 ])
@@ -90,5 +111,15 @@ begin
             case needed.grantee when 0 then 'public' else cast(cast(needed.grantee as regrole) as text) end
         );
     end loop;
+
+    -- Alembic's autogenerate drops the tables that it does not know. This function depends on
+    -- them, so that such a revision fails, with the name of its cure.
+    execute concat($guard$
+create function postroom_use_ignore_tables($guard$, array_to_string(records || cast(array[
+        'postroom_schema', 'postroom_outbox', 'postroom_lane', 'postroom_relay', 'postroom_inbox',
+        'postroom_start', 'postroom_version', 'postroom_audit', 'postroom_failure',
+        'postroom_position', 'postroom_server', 'postroom_unique', 'postroom_schedule',
+        'postroom_worker', 'postroom_cancel', 'postroom_debounce'
+    ] as regclass[]), ', '), $guard$) returns void language plpgsql as 'begin end'$guard$);
 end
 $postroom$;

@@ -8,6 +8,12 @@ alter table postroom_audit add column schema_version integer not null default 0;
 create trigger postroom_audit_writer before insert on postroom_audit when new.schema_version = 0
 begin select raise(abort, 'the tables are newer than this Postroom: upgrade Postroom'); end;
 
+-- Which delayed message has a claim: the SHA-256 of its id. The record counts only while
+-- `assigned_until` equals `expires_at`, so whoever takes the claim again makes the record void.
+alter table postroom_unique add column message_key blob;
+alter table postroom_unique add column assigned_until integer;
+create index postroom_unique_message on postroom_unique (message_key) where message_key is not null;
+
 -- The routes, consumers and periodic tasks that are paused.
 create table postroom_pause (
     route text not null primary key,
