@@ -42,7 +42,7 @@ jobs:
     steps:
       - uses: actions/checkout@v7
         with:
-          fetch-depth: 0 # the rolling upgrades run the code of earlier releases
+          fetch-depth: 0 # the upgrade tests run the code of the last release
           persist-credentials: false
       - uses: mamba-org/setup-micromamba@v2
         with:

@@ -11,3 +11,6 @@ class Problem:
     fix: str
     advisory: bool = False
     """Whether it may be intended, or delivery does not depend on it; `doctor` then only warns."""
+    refuses: bool = False
+    """Whether the driver does not publish or subscribe because of it; `init` then waits with an
+    upgrade that the older release could not follow."""

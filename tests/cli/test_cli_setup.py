@@ -32,6 +32,8 @@ MIGRATIONS = [
     "0006_unique_and_schedules",
     "0007_workers",
     "0008_due_order_index",
+    "0009_records",
+    "0010_convert_records",
 ]
 
 

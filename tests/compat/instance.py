@@ -1,118 +1,105 @@
-"""One instance of an application: it migrates, then writes, relays and consumes until stdin ends.
+"""An application for the upgrade test; both the last release and this code run this file.
 
-    python instance.py NAME STORE BROKER [future | unmigrated]
-
-With `future`, it adds the migrations of a later release.
-With `unmigrated`, it runs on the schema that it finds.
-It also defers and runs the tasks of `task_traffic.py`. The last release runs this file too.
+`postroom --app tests.compat.instance:app run` is its relay and worker. `python -m` runs it as a
+producer, until stdin ends. The variables `AS_WRITER`, `AS_CONSUMER` and so on have the URLs of the
+documented roles.
 """
 
-import asyncio
 import itertools
+import json
+import os
+import select
 import sys
-import threading
-from contextlib import AsyncExitStack, closing, contextmanager
-from datetime import timedelta
-from functools import partial
+import time
+from datetime import UTC, datetime, timedelta
+from uuid import uuid7
+from zlib import crc32
 
-import psycopg
-import pymysql
-
-from postroom import Consumer, Message, Postroom, RelayOptions, Settings
-from postroom.connections import sqlite3_transactions
+from postroom import Inbox, Message, Postroom, RelayOptions, Settings
+from postroom.webhooks import StandardWebhooks, WebhookReceiver
 from tests.compat import task_traffic
-from tests.compat.future import add_future_migrations
-from tests.support.mysql import connect_arguments
+from tests.compat.connections import execute, transactions
 
-INTERVAL = 0.12
+INTERVAL = 0.1
 """Seconds between orders; a slow host must keep up with them."""
+LEASE = 3
+SIGNER = StandardWebhooks("whsec_YSBrZXkgZm9yIHRoZSB1cGdyYWRlIHRlc3Q=")
+KINDS = ("placed", "plain", "moved", "cancelled")
+
+name = os.environ["INSTANCE"]
+as_writer, as_planner, as_debouncer, as_consumer = (
+    transactions(os.environ[f"AS_{role}"])
+    for role in ("WRITER", "PLANNER", "DEBOUNCER", "CONSUMER")
+)
+relay = RelayOptions(lease=LEASE, renewal=0.5, publish_timeout=2)
+app = Postroom(Settings(store=os.environ["AS_STORE"], broker=os.environ["BROKER"], relay=relay))
+task_traffic.hide_planned_failures()
+tasks = task_traffic.Tasks(name, app, as_consumer, execute, lease=LEASE)
+shipping = app.consumer("shipping", begin=as_consumer, lease=LEASE, poll=0.1)
+mirror = app.consumer("mirror", begin=as_consumer, lease=LEASE, poll=0.1, mode="broker")
+receiver = WebhookReceiver(app, "hooks", SIGNER, begin=as_consumer, lease=LEASE, poll=0.1)
 
 
-class ServerTransactions:
-    """Begins transactions on one connection for each thread."""
-
-    def __init__(self, connect):
-        self.connect, self.connections = connect, {}
-
-    @contextmanager
-    def __call__(self):
-        if (thread := threading.get_ident()) not in self.connections:
-            self.connections[thread] = self.connect()
-        connection = self.connections[thread]
-        if isinstance(connection, psycopg.Connection):
-            with connection.transaction():
-                yield connection
-            return
-        connection.begin()
-        try:
-            yield connection
-        except BaseException:
-            connection.rollback()
-            raise
-        connection.commit()
-
-    def close(self):
-        for connection in self.connections.values():
-            connection.close()
+def record(connection, kind, customer, number):
+    task_traffic.record(execute, connection, kind, customer, number, name)
 
 
-def transactions(url):
-    if url.startswith("sqlite"):
-        return sqlite3_transactions(url.removeprefix("sqlite:///"))
-    if url.startswith("postgres"):
-        return ServerTransactions(partial(psycopg.connect, url))
-    return ServerTransactions(partial(pymysql.connect, **connect_arguments(url)))
+@shipping.on(*KINDS)
+def ship(message, context):
+    record(context.connection, message.type, message.key, int(message.payload))
 
 
-def execute(connection, sql):
-    with closing(connection.cursor()) as cursor:
-        cursor.execute(sql)
-        return [tuple(row) for row in cursor.fetchall()] if cursor.description is not None else []
+@mirror.on("placed")
+def copy(message, context):
+    record(context.connection, "mirror", message.key, int(message.payload))
 
 
-def shipping(name, begin, store):
-    consumer = Consumer("shipping", begin=begin, store=store)
-
-    @consumer.on("placed")
-    def ship(message, context):
-        row = f"'{message.key}', {int(message.payload)}, '{name}'"
-        insert = f"insert into effect (customer, number, handler) values ({row})"  # noqa: S608
-        execute(context.connection, insert)
-
-    return consumer
+@receiver.on("paid", into=dict)
+def pay(event, context):
+    record(context.connection, "webhook", event["customer"], event["number"])
 
 
-async def main(name, store, broker, *variants):
-    begin = transactions(store)
-    relay = RelayOptions(renewal=timedelta(seconds=0.3))
-    postroom = Postroom(Settings(store=store, broker=broker, relay=relay))
-    if "future" in variants:
-        add_future_migrations(postroom.store)
-    task_traffic.hide_planned_failures()
-    tasks = task_traffic.Tasks(name, postroom, begin, execute)
-    consumers = [shipping(name, begin, postroom.store), tasks.consumer]
+def put_in_plain_sql(connection, customer, number):
+    key = "`key`" if app.store.name == "mysql" else "key"
+    payload = f"cast('{number}' as blob)" if app.store.name == "sqlite" else f"'{number}'"
+    row = f"'{uuid7()}', {crc32(customer.encode()) % 64}, '{customer}', 'plain', 'plain', {payload}"
+    columns = f"id, lane, {key}, type, topic, payload"
+    if app.store.name == "sqlite":
+        columns += ", route, state, content_type, created_at"
+        row += f", 'default', 'ready', 'application/json', {time.time_ns() // 1000}"
+    execute(connection, f"insert into postroom_outbox ({columns}) values ({row})")  # noqa: S608
 
-    def place(number):
-        key = f"{name}-{number % 16}"
-        with begin() as connection:
-            execute(connection, f"insert into placed values ('{key}', {number})")  # noqa: S608
-            message = Message(type="placed", key=key, payload=str(number).encode())
-            postroom.sync_outbox.put(connection, message)
-            tasks.defer(connection, key, number)
 
-    async with postroom:
-        if "unmigrated" not in variants:
-            await postroom.store.migrate()
-        async with AsyncExitStack() as running:
-            for consumer in consumers:
-                await running.enter_async_context(postroom.running_consumer(consumer))
-            await running.enter_async_context(postroom.running_relay())
-            stop = asyncio.ensure_future(asyncio.to_thread(sys.stdin.read))
-            for number in itertools.count():
-                await asyncio.to_thread(place, number)
-                if (await asyncio.wait([stop], timeout=INTERVAL))[0]:
-                    break
+def produce(customer, number):
+    """Use each feature of a producer once."""
+    outbox, now = app.sync_outbox, datetime.now(UTC)
+
+    def message(kind, deliver_at=None):
+        return Message(type=kind, key=customer, payload=b"%d" % number, deliver_at=deliver_at)
+
+    with as_debouncer() as connection:
+        execute(connection, f"insert into placed values ('{customer}', {number})")  # noqa: S608
+        outbox.put(connection, message("placed"))
+        tasks.defer(connection, customer, number)
+    with as_writer() as connection:
+        put_in_plain_sql(connection, customer, number)
+        (moved,) = outbox.put(connection, message("moved", now + timedelta(hours=1)))
+        reminder = message("cancelled", now + timedelta(hours=1))
+        assert outbox.put(connection, reminder, unique=number)
+    with as_planner() as connection:
+        assert outbox.cancel(connection, reminder.id) == 1
+        assert outbox.move(connection, moved.id, deliver_at=now) == 1
+    body = json.dumps({"type": "paid", "customer": customer, "number": number}).encode()
+    for _ in range(2):
+        assert receiver.receive(SIGNER.sign(f"paid-{number}", body), body).status == 200
+        inbox = Inbox(app.store, "own-loop")
+        with as_consumer() as connection, inbox.once(connection, f"once-{number}") as is_first:
+            if is_first:
+                record(connection, "once", customer, number)
 
 
 if __name__ == "__main__":
-    asyncio.run(main(*sys.argv[1:]))
+    for number in itertools.count(int(sys.argv[1])):
+        produce(f"customer-{number % 8}", number)
+        if select.select([sys.stdin], [], [], INTERVAL)[0]:
+            break

@@ -1,4 +1,4 @@
-"""The tasks of `instance.py`. Each writes a row to the table `task_effect`, in its transaction."""
+"""The tasks of `instance.py`. Each writes a row to the table `effect`, in its transaction."""
 
 import logging
 from datetime import datetime
@@ -13,22 +13,25 @@ _UNTYPED = (UUID(int=1), b"\xff")
 """An argument that is stored with `$types`."""
 
 
+def record(execute, connection, kind, customer, number, handler):
+    row = f"'{kind}', '{customer}', {number}, '{handler}'"
+    execute(connection, f"insert into effect (kind, customer, number, handler) values ({row})")  # noqa: S608
+
+
 class Tasks:
-    def __init__(self, name, postroom, begin, execute, *, ticks=True):
+    def __init__(self, name, postroom, begin, execute, *, lease):
         # With `pause`, no call would run if two releases disagreed on the server's identity.
         on_failover = "continue" if postroom.store.name == "sqlite" else "pause"
-        self.consumer = postroom.consumer(
-            "tasks", begin=begin, broker=None, poll=0.1, on_failover=on_failover
+        postroom.consumer(
+            "tasks", begin=begin, broker=None, poll=0.1, lease=lease, on_failover=on_failover
         )
 
-        def record(context, kind, customer, number):
-            row = f"'{kind}', '{customer}', {number}, '{name}'"
-            insert = f"insert into task_effect (kind, customer, number, handler) values ({row})"  # noqa: S608
-            execute(context.connection, insert)
+        def note(context, kind, customer, number):
+            record(execute, context.connection, kind, customer, number, name)
 
         @postroom.task(key="customer")
         def pack(context, customer: str, number: int):
-            record(context, "call", customer, number)
+            note(context, "call", customer, number)
 
         @postroom.task(retry=RetryPolicy(max_attempts=1))
         def charge(customer: str, number: int):
@@ -37,23 +40,22 @@ class Tasks:
         @charge.on_failure
         def cancel(context, error, customer, number):
             assert error == ERROR
-            record(context, "hook", customer, number)
+            note(context, "hook", customer, number)
 
         @postroom.task
         def greet(context, customer: str, number: int):
-            record(context, "unique", customer, number)
+            note(context, "unique", customer, number)
 
         @postroom.task
         def count_orders(context, untyped):
             assert untyped == _UNTYPED
             ((count,),) = execute(context.connection, "select count(*) from placed")
-            record(context, "debounce", "", count)
+            note(context, "debounce", "", count)
 
+        @postroom.periodic("1s", missed="all")
         def count_stock(context, at: datetime):
-            record(context, "tick", "", int(at.timestamp()))
+            note(context, "tick", "", int(at.timestamp()))
 
-        declare = postroom.periodic("1s", missed="all") if ticks else postroom.task
-        declare(count_stock)
         self._pack = pack
         self._charge = charge
         self._greet = greet
@@ -63,9 +65,9 @@ class Tasks:
         self._pack.defer(connection, customer, number)
         if number % FAILING_EVERY == 0:
             self._charge.defer(connection, customer, number)
-        # Each instance counts from 0, so it repeats the values of those that started before it.
-        # With the delay, some calls are still waiting when their instance stops.
-        self._greet.using(unique=number, delay="1s").defer(connection, customer, number)
+        # The value of the last order is a duplicate, also if another release has claimed it.
+        for value in range(max(number - 1, 0), number + 1):
+            self._greet.using(unique=value, delay="1s").defer(connection, customer, value)
         debounced = self._count_orders.using(unique="all", unique_for="until_start", delay="1s")
         debounced.defer(connection, _UNTYPED)
 

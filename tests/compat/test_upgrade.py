@@ -1,185 +1,136 @@
-"""A rolling upgrade from the last release, with a schema change, while messages and tasks flow."""
+"""The page Upgrading, followed under a running producer of the last release, against a ledger."""
 
 import asyncio
-from contextlib import ExitStack, closing
+import re
+import signal
 
-import psycopg
 import pytest
 
-from postroom import Postroom, Settings
-from tests.compat import data, partitions
-from tests.compat.instance import execute, shipping
-from tests.compat.recordings import LAST_RELEASE, load
-from tests.compat.task_traffic import FAILING_EVERY, Tasks
-from tests.support import mysql
-from tests.support.postgresql import database
-from tests.support.rolling_upgrade import ROOT, Deployment, old_source
-from tests.support.servers import (
-    mysql_servers,
-    nats_servers,
-    needed,
-    postgresql_servers,
-    rabbitmq_servers,
-    redis_servers,
-)
-from tests.support.waiting import until
+from tests.compat.recordings import LAST_RELEASE
+from tests.compat.task_traffic import FAILING_EVERY
+from tests.support.releases import unpack_source
+from tests.support.servers import mysql_servers, needed, postgresql_servers
+from tests.support.upgrade import NEW, deployment
 
-__all__ = ["old_source"]
+pytestmark = [pytest.mark.soak, pytest.mark.timeout(300)]
 
-pytestmark = pytest.mark.soak
-
-BUILDING = "select from pg_index where not indisvalid"
+SERVERS = [
+    pytest.param(None, id="sqlite"),
+    *needed(postgresql_servers(), "PostgreSQL", all_versions=True),
+    *needed(mysql_servers(), "MySQL", all_versions=True),
+]
+IN_ORDER = ("placed", "plain", "mirror", "call", "once")
+IN_ANY_ORDER = ("moved", "webhook", "unique")
 
 
-async def roll_out(deployment, postroom, old_source):
-    """Run both releases on the migrated schema, then check every message."""
-    await deployment.ticks("old")
-    await deployment.start("new", ROOT / "src", "future")
-    await deployment.start("restarted", old_source)
-    await deployment.stop("old")
-
-    async def both_relay():
-        relays = (await postroom.store.stats()).relays
-        return [relay.lanes for relay in relays if "default" in relay.routes] == [32, 32]
-
-    await until(both_relay)
-    if "partitions" in deployment.broker:
-        recent = "select handler from effect order by n desc limit 40"
-        await until(lambda: set(deployment.rows(recent)) == {("new",), ("restarted",)})
-    await deployment.exchanges_tasks("new", "restarted")
-    await deployment.flows("restarted")
-    await deployment.stop("restarted")
-    await deployment.flows("new")
-    await deployment.ticks("new")
-    await deployment.stop("new")
-
-    consumer = shipping("test", deployment.begin, postroom.store)
-    placed = deployment.rows("select customer, number from placed order by customer, number")
-    effects = "select customer, number from effect order by customer, n"
-    async with postroom.running_relay(), postroom.running_consumer(consumer):
-        await until(lambda: len(deployment.rows(effects)) >= len(placed))
-    assert deployment.rows(effects) == placed
-    await finish_tasks(deployment, postroom)
-    check_tasks(deployment, placed)
+@pytest.fixture(params=SERVERS)
+async def shop(request, tmp_path):
+    """The last release at work."""
+    old = unpack_source(LAST_RELEASE.name, tmp_path, "docs/drivers")
+    with deployment(request.param, tmp_path, old) as shop:
+        shop.command(old, "OWNER", "topology", "--apply")
+        shop.start("old", old)
+        shop.start_producer("producer", old)
+        await shop.flows("old")
+        yield shop
 
 
-async def finish_tasks(deployment, postroom):
-    tasks = Tasks("test", postroom, deployment.begin, execute, ticks=False)
-    unfinished = "select seq from postroom_outbox where route = 'inbox:tasks' and state <> 'dead'"
-    async with postroom.running_consumer(tasks.consumer):
-        await until(lambda: not deployment.rows(unfinished))
+async def run(shop, source, role, *arguments, code=0):
+    return await asyncio.to_thread(shop.command, source, role, *arguments, code=code)
 
 
-def check_tasks(deployment, placed):
-    """Each committed call, hook, unique value and tick has taken effect once."""
+async def migrate(shop):
+    """Run `init`, and the grants that `doctor` has printed before it."""
+    report = await run(shop, NEW, "RELAY", "doctor", code=1)
+    grants = re.findall(r"grant [^;]+ on \w+ to [^;]+;", report)
+    assert report.count("\n! ") == 1 + bool(grants), report
+    assert bool(grants) is (shop.driver == "mysql")
+    await run(shop, NEW, "OWNER", "init")
+    for role in ("RELAY", "CONSUMER", "DESK") if grants else ():
+        account = re.search(r"//(\w+):", shop.urls[role])[1]
+        for grant in grants:
+            shop.rows(re.sub(r" to .+", f" to {account}", grant))
+
+
+async def check_ledger(shop):
+    """Stop the producer; each order must have had each of its effects once."""
+    await shop.stop("producer")
+    placed = shop.rows("select customer, number from placed order by customer, number")
+    failed = [order for order in placed if order[1] % FAILING_EVERY == 0]
+    expected = {**dict.fromkeys(IN_ORDER + IN_ANY_ORDER, placed), "hook": failed, "cancelled": []}
 
     def effects(kind, order):
-        select = f"select customer, number from task_effect where kind = '{kind}' order by {order}"  # noqa: S608
-        return deployment.rows(select)
+        select = "select customer, number from effect where kind = '{}' order by {}"
+        return shop.rows(select.format(kind, order))
 
-    assert effects("call", "customer, n") == placed
-    failed = [(customer, number) for customer, number in placed if number % FAILING_EVERY == 0]
-    assert effects("hook", "customer, number") == failed
+    def has_caught_up():
+        is_debounced = ("", len(placed)) in effects("debounce", "n")
+        return is_debounced and all(len(effects(k, "n")) >= len(v) for k, v in expected.items())
 
-    values = sorted({number for _, number in placed})
-    assert len(values) < len(placed)
-    assert [number for _, number in effects("unique", "number")] == values
-
-    counts = [count for _, count in effects("debounce", "n")]
-    assert len(counts) < len(placed)
-    assert counts[-1] == len(placed), "no debounced run started after the last order"
-
-    ((created_at, last_tick),) = deployment.rows(
-        "select created_at, last_tick from postroom_schedule"
-    )
-    seconds = range(created_at // 1_000_000 + 1, last_tick // 1_000_000 + 1)
-    assert [second for _, second in effects("tick", "n")] == list(seconds)
+    await shop.wait(has_caught_up)
+    assert {
+        kind: effects(kind, "customer, n" if kind in IN_ORDER else "customer, number")
+        for kind in expected
+    } == expected
+    assert len(effects("debounce", "n")) < len(placed)
+    ticks = [second for _, second in effects("tick", "n")]
+    assert ticks == list(range(ticks[0], ticks[0] + len(ticks)))
 
 
-async def migrate_and_roll_out(deployment, old_source):
-    with closing(deployment):
-        await deployment.start("old", old_source)
+async def test_one_stop_and_the_way_back(shop):
+    assert "are alive" in await run(shop, NEW, "RELAY", "doctor", code=1)
+    assert "older relays or workers are alive" in await run(shop, NEW, "OWNER", "init", code=2)
+    await shop.flows("old")
 
-        async with deployment.newer() as (postroom, names):
-            assert (await postroom.store.migrate())[-3:] == names
-            await deployment.flows("old")
+    await shop.stop("old")
+    await migrate(shop)
+    await shop.produces()
+    shop.start("new", NEW)
+    await shop.flows("new")
+    await run(shop, NEW, "DESK", "pause", "shipping", "--reason", "a test of the role")
+    await run(shop, NEW, "DESK", "resume", "shipping")
+    await run(shop, NEW, "DESK", "status")
+    await run(shop, NEW, "DESK", "prune")
+    await shop.stop("producer")
+    shop.start_producer("producer", NEW)
+    await shop.flows("new")
 
-            await roll_out(deployment, postroom, old_source)
+    await shop.stop("producer")
+    shop.start_producer("producer", shop.old)
+    await shop.stop("new")
+    for statement in (await run(shop, NEW, "OWNER", "schema", "--downgrade")).splitlines():
+        shop.rows(statement)
+    shop.start("back", shop.old)
+    await shop.flows("back")
 
-
-async def test_on_sqlite(old_source, tmp_path):
-    deployment = Deployment(f"sqlite:///{tmp_path}/shop.db", tmp_path)
-    await migrate_and_roll_out(deployment, old_source)
-
-
-@pytest.mark.parametrize("server", needed(mysql_servers(), "MySQL"))
-async def test_on_mysql(server, old_source, tmp_path):
-    with mysql.database(server.url) as url:
-        await migrate_and_roll_out(Deployment(url, tmp_path), old_source)
-
-
-@pytest.mark.xdist_group("upgrade-partitions")  # only one NATS stream can have the subject
-@pytest.mark.parametrize(
-    "server",
-    [
-        *needed(rabbitmq_servers(), "RabbitMQ"),
-        *needed(nats_servers(), "NATS"),
-        *needed(redis_servers()[:1], "Redis"),
-    ],
-)
-async def test_both_releases_share_the_partitions_of_a_group(server, old_source, tmp_path):
-    with ExitStack() as stack:
-        site = partitions.SITES[server.name.partition("-")[0]](server.url, stack)
-        store = f"sqlite:///{tmp_path}/shop.db"
-        deployment = Deployment(store, tmp_path, site.declaring_url())
-        try:
-            await migrate_and_roll_out(deployment, old_source)
-        finally:
-            await site.remove()
+    await shop.stop("back")
+    await run(shop, NEW, "OWNER", "init")
+    shop.start("again", NEW)
+    await check_ledger(shop)
 
 
-async def migrate_to_this_release(deployment):
-    """Messages flow before the real migrations, while their index is built, and afterwards."""
-    await deployment.start("unmigrated", ROOT / "src", "unmigrated")
-    async with Postroom(Settings(store=deployment.store, broker=deployment.broker)) as postroom:
-        with closing(psycopg.connect(deployment.store)) as dump:
-            dump.execute("set transaction isolation level repeatable read")
-            dump.execute("select 1")
-            migrating = asyncio.ensure_future(postroom.store.migrate())
-            # The new migrations may build no index.
-            await until(lambda: migrating.done() or deployment.rows(BUILDING))
-            await deployment.flows("old")
-        assert await migrating
-    await deployment.flows("unmigrated")
-    await deployment.stop("unmigrated")
+async def test_a_frozen_worker_and_a_late_one_repeat_and_reorder_nothing(shop):
+    await shop.freeze("old")
+    while "are alive" in await run(shop, NEW, "RELAY", "doctor", code=1):
+        await asyncio.sleep(1)
+    await migrate(shop)
+    shop.start("new", NEW)
+    await shop.flows("new")
+    await run(shop, NEW, "DESK", "pause", "mirror", "--reason", "no late worker may pass it")
 
+    for arguments in (["run"], ["consume", "mirror"], ["init"]):
+        await run(shop, shop.old, "OWNER", *arguments, code=3)
+    await run(shop, NEW, "DESK", "resume", "mirror")
+    ((last,),) = shop.rows("select max(n) from effect")
+    shop.signal("old", signal.SIGCONT)
+    await shop.wait(lambda: "store-lost" in shop.log("old"))
+    await shop.produces()
+    shop.signal("old", signal.SIGKILL)
+    await shop.ended("old")
 
-@pytest.mark.parametrize("server", needed(postgresql_servers(), "PostgreSQL", all_versions=True))
-async def test_on_postgresql(server, old_source, tmp_path):
-    with ExitStack() as stack:
-        url = stack.enter_context(database(server.url))
-        deployment = stack.enter_context(closing(Deployment(url, tmp_path)))
-        await deployment.start("old", old_source)
-        added = data.migration_checksums().keys() - load(LAST_RELEASE / "migrations.json").keys()
-        if any(name.startswith("postgresql/") for name in added):
-            await migrate_to_this_release(deployment)
-        # A report that has read the outbox delays ALTER TABLE; any snapshot delays an index build.
-        report, dump = (stack.enter_context(closing(psycopg.connect(url))) for _ in range(2))
-        report.execute("select count(*) from postroom_outbox")
-        dump.execute("set transaction isolation level repeatable read")
-        dump.execute("select 1")
-
-        async with deployment.newer() as (postroom, names):
-            migrating = asyncio.ensure_future(postroom.store.migrate())
-            await until(lambda: deployment.rows("select to_regclass('postroom_note')")[0][0])
-            await deployment.flows("old")
-            report.rollback()
-            await until(lambda: deployment.rows(BUILDING))
-            await deployment.flows("old")
-            await deployment.start("during", old_source)
-            await deployment.stop("during")
-            assert not migrating.done()
-            dump.rollback()
-            assert (await migrating)[-3:] == names
-
-            await roll_out(deployment, postroom, old_source)
+    await check_ledger(shop)
+    assert shop.rows("select n from effect where handler = 'command'") == []
+    # It has no lease, but a broker can still deliver to it.
+    stored = "kind in ('call', 'hook', 'tick', 'unique', 'debounce', 'webhook')"
+    late = f"select n from effect where handler = 'old' and {stored} and n > {last}"  # noqa: S608
+    assert shop.rows(late) == []

@@ -26,6 +26,7 @@ import pytest
 
 from postroom.lab.servers import kafka, rabbitmq
 from postroom.lab.servers.postgresql import free_port
+from postroom.stores.ddl import LATEST
 from tests.compat.recordings import LAST_RELEASE
 from tests.deployment import compose
 from tests.deployment.deployment import Deployment
@@ -100,6 +101,18 @@ COUNTING_IN_STATISTICS = '\nstatistics = postroom.consumer("statistics")' + COUN
 )
 
 
+SERVICES = ("shop", "billing")
+UPGRADE = f"""
+from postroom.integrations.alembic import upgrade_tables
+
+revision, down_revision = "0003", "0002"
+
+
+def upgrade():
+    upgrade_tables(version={LATEST})
+"""
+
+
 def add_reports(source):
     """Add a consumer of two messages a second, as a team would that takes over a queue.
 
@@ -136,6 +149,10 @@ def declare_existing_queue(broker):
     broker.api("POST", "/bindings/%2F/e/postroom/q/reports", {"routing_key": "shop.report-due"})
 
 
+def revisions(source, service):
+    return source / service / "migrations" / "versions"
+
+
 def use_source(deployment, tmp_path, source):
     """Run the next processes on this source of Postroom."""
     deployment.overrides["PYTHONPATH"] = f"{tmp_path / 'site'}{os.pathsep}{source}"
@@ -148,6 +165,8 @@ def deployment(request, tmp_path):
     source = shutil.copytree(compose.EXAMPLE, tmp_path / "example")
     add_reports(source)
     edit(source / "shop/api.py", ", sends=[OrderPlaced]", "")  # the last release lacks it
+    for service in SERVICES:
+        edit(revisions(source, service) / "0001_postroom.py", f"version={LATEST}", "version=9")
     (tmp_path / "site").mkdir()
     (tmp_path / "site" / "sitecustomize.py").write_text(SITECUSTOMIZE)
     replicas = dict.fromkeys(compose.PROCESSES, 2) | {"payments": 0}
@@ -185,11 +204,24 @@ def month(deployment, tmp_path):
         yield month
 
 
+def upgrade(month, tmp_path):
+    """Follow the page Upgrading: only the shop keeps running."""
+    deployment = month.deployment
+    use_source(deployment, tmp_path, compose.ROOT / "src")
+    for service in SERVICES:
+        (revisions(deployment.source, service) / "0003_postroom.py").write_text(UPGRADE)
+    stopped = [each for each in deployment.processes if each not in deployment.of("shop")]
+    with month.incident(f"upgrade from {LAST_RELEASE.name}", [], also=CONSEQUENCES):
+        deployment.stop(stopped)
+        deployment.run_jobs()
+        deployment.start(stopped)
+    month.deploy("the new producers")
+
+
 def test_an_ordinary_month(month, deployment, tmp_path):
     month.begin()
     month.calm(CALM)
-    use_source(deployment, tmp_path, compose.ROOT / "src")
-    month.deploy(f"upgrade from {LAST_RELEASE.name}")
+    upgrade(month, tmp_path)
     month.calm(CALM)
     poison_message(month)
     month.calm(CALM)

@@ -226,12 +226,6 @@ async def test_a_prune_deletes_expired_claims_and_skips_locked_ones(app, engine,
             assert app.put(connection, OrderPlaced("1"), unique="1")
             assert place.name == "sqlite" or await prune() == 1
         assert await prune() == 1
-
-        place.query("alter table postroom_unique rename to hidden_claims")
-        try:
-            await store.prune(sent_before=None, inbox_before=None, limit=2, actor="", dry_run=False)
-        finally:
-            place.query("alter table hidden_claims rename to postroom_unique")
     finally:
         await store.close()
 

@@ -16,7 +16,7 @@ from postroom.store.outcome import Dead, Retry
 from postroom.store.reserved_rows import AWAITS_VERSION
 from postroom.stores.postgresql import PostgresqlStore
 from postroom.stores.sqlite import SqliteStore
-from tests.compat.instance import transactions
+from tests.compat.connections import transactions
 from tests.operations.system import ACTOR, DAY
 from tests.support.postgresql import database
 from tests.support.servers import needed, postgresql_servers

@@ -21,7 +21,9 @@ _FUNCTIONS = {
     "ident_current": "int",
     "has_perms_by_name": "int",
     **dict.fromkeys(("xact_state", "current_transaction_id"), "int"),
-    **dict.fromkeys(("db_name", "quotename", "type_name", "serverproperty"), "text"),
+    **dict.fromkeys(
+        ("db_name", "user_name", "schema_name", "quotename", "type_name", "serverproperty"), "text"
+    ),
     **dict.fromkeys(("min", "max", "sum", "abs", "substring"), "as its first argument"),
     "databasepropertyex": "text",
     "sysutcdatetime": "time",

@@ -153,6 +153,12 @@ class Runner:
                 self._resources.warn(Finding(about="pruning", problem=error.reason, fix=fix))
             await asyncio.sleep(_HOUR)
 
+    def require_broker(self, consumer: Consumer, broker: Broker | None) -> None:
+        """Raise SettingsError if the consumer needs the default broker, and none is set."""
+        if broker is not None and not is_local(consumer):
+            for store in (self._resources.store, consumer.store):
+                require_default_broker(self._resources.settings, store, broker)
+
     async def run_consumer(
         self,
         consumer: Consumer,
@@ -161,9 +167,7 @@ class Runner:
         application: Sequence[Consumer] = (),
     ) -> None:
         """Run a configured consumer until `stop` is set; `application` has all consumers."""
-        if broker is not None and not is_local(consumer):
-            for store in (self._resources.store, consumer.store):
-                require_default_broker(self._resources.settings, store, broker)
+        self.require_broker(consumer, broker)
         gate = MoveGate(
             consumer, broker, self.undeclared_consumers, self.application or application
         )

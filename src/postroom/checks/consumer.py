@@ -16,7 +16,7 @@ from postroom.checks.store import old_dead
 from postroom.connections.outages import disk_full, outage
 from postroom.consumer import Consumer
 from postroom.consumer.failures import reason_without_sql
-from postroom.consumer.receiving.checks import refusal, unsupported_names
+from postroom.consumer.receiving.checks import refusals, unsupported_names
 from postroom.consumer.transactions.checks import (
     MISMATCH,
     MISMATCH_FIX,
@@ -63,8 +63,7 @@ async def subscription(
     """Yield why the consumer may miss messages or receive them out of order."""
     found = list(unsupported_names(consumer, broker))
     with suppress(StoreError):  # the checks of the store report it
-        if refused := await refusal(consumer, broker, accept_losses):
-            found.insert(0, refused)
+        found[:0] = await refusals(consumer, broker, accept_losses)
     if consumer.topics:
         check = with_defaults(broker).check_subscription
         found += await check(consumer.group, consumer.topics, repair=False)
@@ -95,7 +94,7 @@ async def database_mismatch(consumer: Consumer) -> Finding | None:
         not_begun = isinstance(error.__cause__, NoTransaction)
         fix = "correct the consumer's `begin`" if not_begun else MISMATCH_FIX
         return Finding(about=about, problem=error.reason, fix=fix)
-    return Finding(about=about, problem=MISMATCH, fix=MISMATCH_FIX)
+    return Finding(about=about, problem=MISMATCH, fix=MISMATCH_FIX, refuses=True)
 
 
 async def missing_commit(consumer: Consumer) -> Finding | None:

@@ -55,6 +55,8 @@ class Finding:
     """The route of the dead or waiting messages that it is about; `inbox:NAME` for a consumer."""
     quoted: str = ""
     """The end of `problem` that quotes an error, which may contain a message's data."""
+    refuses: bool = False
+    """Whether a relay or consumer certainly does not work because of it."""
 
     def with_path(self, paths: Mapping[str, str]) -> Self:
         """Return it with its consumer's import path, if that is among these by name."""
@@ -89,4 +91,5 @@ async def diagnosed(about: str, driver: Store | BaseBroker) -> AsyncIterator[Fin
 def from_driver(about: str, problem: Problem) -> Finding:
     """Return a driver's problem as a finding."""
     severity: Severity = "warning" if problem.advisory else "problem"
-    return Finding(about=about, problem=problem.problem, fix=problem.fix, severity=severity)
+    finding = Finding(about=about, problem=problem.problem, fix=problem.fix, severity=severity)
+    return replace(finding, refuses=problem.refuses)

@@ -150,6 +150,17 @@ async def alembic(about: str, store: Store) -> Finding | None:
     )
 
 
+async def missing_grants(about: str, store: Store, *, consumers: bool) -> Finding | None:
+    """Report the privileges that the store's account lacks to run a relay, or also consumers."""
+    if not (statements := await store.missing_grants(consumers=consumers)):
+        return None
+    return Finding(
+        about=about,
+        problem="its account runs relays or workers, and lacks privileges that they need",
+        fix=f"once the tables are migrated, run: {' '.join(statements)}",
+    )
+
+
 async def replication_status(store: Store, routes: Routes) -> ReplicationStatus | None:
     """Return the state of the connector; None without an external route or a publication."""
     # In the memory store, an external route is an ordinary one.

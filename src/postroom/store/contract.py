@@ -289,8 +289,27 @@ class Lifecycle(Protocol):
         """Return the names of the migrations that `migrate` would apply."""
         ...
 
+    async def older_processes(self) -> Sequence[str] | None:
+        """Return the live relays and workers for which `migrate` would raise.
+
+        Returns None unless it would shut an older release out. Until then, only this method,
+        `missing_grants`, `located` and `inboxes` read that release's tables.
+        """
+        ...
+
+    async def missing_grants(self, *, consumers: bool) -> Sequence[str]:
+        """Return the statements that let the store's account run relays, or also consumers.
+
+        It returns none for an account that is not meant to, and none that `migrate` will run.
+        """
+        ...
+
     def schema(self) -> str:
         """Return the SQL of all migrations, to be run manually."""
+        ...
+
+    def downgrade_script(self) -> str:
+        """Return the SQL after which the previous release runs again; raises SettingsError."""
         ...
 
     async def uses_alembic(self) -> bool:

@@ -60,6 +60,18 @@ class NeutralStore:
         """Return none."""
         return ()
 
+    async def older_processes(self) -> Sequence[str] | None:
+        """Return None: no older release has used it."""
+        return None
+
+    def downgrade_script(self) -> str:
+        """Raise SettingsError."""
+        raise SettingsError(f"the store {self.name} has no way back to an older release")
+
+    async def missing_grants(self, *, consumers: bool) -> Sequence[str]:
+        """Return none: it has no accounts."""
+        return ()
+
     async def lock_holders(self, *, within: timedelta) -> LockHolders:
         """Return none: the database does not name them."""
         from postroom.store.lock_holders import LockHolders  # noqa: PLC0415 - not for a put

@@ -1,4 +1,4 @@
-"""A consumer without a broker, for `test_stored_storm.py`; it also runs on release 0.2."""
+"""A consumer without a broker, for `test_stored_storm.py`."""
 
 import asyncio
 import os
@@ -12,7 +12,7 @@ import asyncpg
 from postroom import Consumer, Postroom, Settings
 from postroom.connections import asyncpg_transactions
 from postroom.retry import Backoff, RetryPolicy
-from tests.compat.instance import execute, transactions
+from tests.compat.connections import execute, transactions
 
 
 def parse(message, name):

@@ -13,13 +13,12 @@ import pytest
 from postroom import Message, Postroom, Settings
 from postroom.connections import run
 from postroom.store import Addressed, inbox_route
+from tests.compat.connections import execute, transactions
 from tests.stores.pgbouncer import pooled
 from tests.support import mysql, postgresql
-from tests.support.rolling_upgrade import ROOT, Deployment, old_source
+from tests.support.releases import ROOT
 from tests.support.servers import mysql_servers, needed, postgresql_servers
 from tests.support.waiting import until
-
-__all__ = ["old_source"]
 
 # Several storms at once leave other tests too little CPU time to meet their timeouts.
 pytestmark = [pytest.mark.soak, pytest.mark.timeout(400), pytest.mark.xdist_group("workers")]
@@ -31,16 +30,24 @@ SERVERS = [
 ]
 
 
-class Site(Deployment):
-    def __init__(self, url, folder, writer):
-        super().__init__(url, folder)
+class Site:
+    def __init__(self, url, writer):
+        self.store, self.begin = url, transactions(url)
         self.writer, self.placed, self.processes = writer, [], []
+        serial = "integer" if url.startswith("sqlite") else "serial"
+        self.rows(
+            f"create table effect (n {serial} primary key, customer text, number integer, "
+            "handler text)"
+        )
 
-    def spawn(self, name, source, *, batch, starts, pool_url=""):
+    def rows(self, sql):
+        with self.begin() as connection:
+            return execute(connection, sql)
+
+    def spawn(self, name, *, batch, starts, pool_url=""):
         module = [sys.executable, "-m", "tests.system.crash.stored_consumer"]
-        path = {"PYTHONPATH": os.pathsep.join([str(source), str(ROOT)])}
         command = [*module, self.store, name, str(batch), str(starts), pool_url]
-        self.processes.append(subprocess.Popen(command, env=os.environ | path))
+        self.processes.append(subprocess.Popen(command, cwd=ROOT))
         return self.processes[-1]
 
     def place(self, orders):
@@ -67,7 +74,7 @@ class Site(Deployment):
         for process in self.processes:
             process.kill()
             process.wait()
-        super().close()
+        self.begin.close()
 
 
 @pytest.fixture(params=SERVERS)
@@ -79,7 +86,7 @@ async def site(request, tmp_path):
             url = stack.enter_context(kind.database(server.url))
         async with Postroom(Settings(store=url, broker="memory:")) as postroom:
             await postroom.store.migrate()
-        yield stack.enter_context(closing(Site(url, tmp_path, postroom.store)))
+        yield stack.enter_context(closing(Site(url, postroom.store)))
 
 
 @pytest.mark.parametrize("batch", [1, 10])
@@ -87,7 +94,7 @@ async def test_only_the_messages_that_kill_their_process_become_dead(site, batch
     site.place((f"key-{n % 12}", "kills" if n in (5, 9, 40) else "slow") for n in range(60))
 
     while not site.is_drained():
-        process = site.spawn("new", ROOT / "src", batch=batch, starts=3)
+        process = site.spawn("new", batch=batch, starts=3)
         await until(lambda process=process: process.poll() or site.is_drained())
         assert len(site.processes) <= 3 * 3 + 1
 
@@ -95,8 +102,8 @@ async def test_only_the_messages_that_kill_their_process_become_dead(site, batch
     assert len(site.rows("select 1 from postroom_outbox where state = 'dead'")) == 3
 
 
-async def test_a_storm_of_stored_messages_beside_the_last_release(site, old_source):
-    kinds = {"old": (old_source, 1), "single": (ROOT / "src", 1), "batch": (ROOT / "src", 20)}
+async def test_a_storm_of_stored_messages(site):
+    kinds = {"first": 1, "second": 1, "batch": 20}
 
     await storm(site, kinds)
 
@@ -106,8 +113,8 @@ async def test_a_storm_of_stored_messages_beside_the_last_release(site, old_sour
 
 @pytest.mark.parametrize("site", needed(postgresql_servers()[:1], "PostgreSQL"), indirect=True)
 @pytest.mark.parametrize("route", ["direct", "pgbouncer"])
-async def test_a_storm_on_an_asyncpg_pool_beside_the_last_release(site, old_source, route):
-    kinds = {"old": (old_source, 1), "first": (ROOT / "src", 1), "second": (ROOT / "src", 1)}
+async def test_a_storm_on_an_asyncpg_pool(site, route):
+    kinds = {"first": 1, "second": 1, "third": 1}
 
     with pooled(site.store) if route == "pgbouncer" else nullcontext(site.store) as pool_url:
         await storm(site, kinds, pool_url)
@@ -117,14 +124,13 @@ async def test_a_storm_on_an_asyncpg_pool_beside_the_last_release(site, old_sour
 
 
 async def storm(site, kinds, pool_url=""):
-    """Kill, stop and freeze a process of each kind, which is a source tree and a batch size."""
+    """Kill, stop and freeze a process of each kind, which has its batch size."""
     seed = int(os.environ.get("POSTROOM_STORM_SEED", os.getpid()))
     sys.stdout.write(f"seed {seed}\n")
     chance = random.Random(seed)  # noqa: S311
 
     def spawn(name):
-        source, batch = kinds[name]
-        return site.spawn(name, source, batch=batch, starts=100, pool_url=pool_url)
+        return site.spawn(name, batch=kinds[name], starts=100, pool_url=pool_url)
 
     processes = {name: spawn(name) for name in kinds}
     for _ in range(8):

@@ -164,7 +164,8 @@ class ForeignGroup:
             topology.check_consumer(config, foreign=True)
         except SettingsError as error:
             problem, _, fix = error.reason.rpartition("; ")
-            return [] if repair else [Problem(problem=problem, fix=fix)]  # `subscribe` raises it
+            # With `repair`, `subscribe` follows and raises it.
+            return [] if repair else [Problem(problem=problem, fix=fix, refuses=True)]
         if repair and self._is_ours(config):
             with suppress(NotPermitted):
                 await topology.add_filters(api, self.names, config, self.subjects)

@@ -105,7 +105,8 @@ class PublishOptions:
         else:
             return None
         fix = f"set `{setting}` on the server, or add accept_losses=true to the broker's URL"
-        return Problem(problem=f"nothing is published to this server: {loss}", fix=fix)
+        problem = f"nothing is published to this server: {loss}"
+        return Problem(problem=problem, fix=fix, refuses=True)
 
     def confirm(self, milliseconds: int) -> bytes:
         """Return the WAIT or WAITAOF command that waits for the confirmation."""

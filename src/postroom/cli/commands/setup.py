@@ -2,13 +2,16 @@
 
 import os
 from collections.abc import Callable, Sequence
+from contextlib import AsyncExitStack
 from dataclasses import replace
 from pathlib import Path
+from typing import Annotated
 
 import typer
 
 from postroom._internal.redact import redacted
 from postroom.app import Postroom, driver_url
+from postroom.app.wiring import resources_of
 from postroom.checks.broker import uses_default_broker
 from postroom.checks.store import alembic
 from postroom.cli.exit_codes import CommandFailed, InvalidUsage, exit_code_for
@@ -32,8 +35,9 @@ from postroom.consumer import Consumer
 from postroom.consumer.derived import introduce_consumer
 from postroom.drivers import broker_of, store_of
 from postroom.errors import BrokerError, TopologyMissing
-from postroom.operations.members import AnyApp, AnyConsumer, outboxes_of
+from postroom.operations.members import AnyApp, AnyConsumer, belonging_to, for_outbox, outboxes_of
 from postroom.operations.status.doctor import fix_for
+from postroom.operations.status.upgrade import require_startable
 from postroom.outboxes.outboxes import sample_of
 from postroom.route import DEFAULT_BROKER, Routes
 from postroom.settings import FILE, PREFIX, Settings, resolve_sqlite_url
@@ -60,6 +64,7 @@ def init(context: typer.Context, *, as_json: Json = False) -> None:
 
     The store has to be the database of your application: name it in POSTROOM_STORE the first time,
     or in postroom.toml. It is idempotent, so it can run before every start of a program.
+    It does not upgrade an older release's tables while the application could not start on them.
     Exchanges, queues and streams are created by `postroom topology --apply`, before or after this.
     """
     chosen = global_options(context)
@@ -77,6 +82,7 @@ def init(context: typer.Context, *, as_json: Json = False) -> None:
 
     async def work() -> dict[str, object]:
         async with opened(context) as postroom:
+            await _require_startable(postroom, postroom, chosen_consumers(context, ()))
             await _migrate_inboxes([postroom], chosen_consumers(context, ()), report)
             return await _prepare(context, postroom, report)
 
@@ -99,17 +105,25 @@ def init(context: typer.Context, *, as_json: Json = False) -> None:
 
 
 @app.command(epilog=examples("postroom schema > schema.sql", "postroom schema --json"))
-def schema(context: typer.Context, *, as_json: Json = False) -> None:
+def schema(
+    context: typer.Context,
+    *,
+    downgrade: Annotated[
+        bool, typer.Option("--downgrade", help="Print the SQL that goes back to release 0.8.")
+    ] = False,
+    as_json: Json = False,
+) -> None:
     """Print the SQL that `init` would run on an empty database; changes nothing."""
     settings, application = run(chosen_settings(context)), global_options(context).app
     if isinstance(application, Postroom) and not application.settings.has_many_outboxes:
         store = application.store
     else:
         store = store_of(settings)
+    sql = store.downgrade_script() if downgrade else store.schema()
     if as_json:
-        print_json({"store": store.name, "sql": store.schema()})
+        print_json({"store": store.name, "sql": sql})
     else:
-        typer.echo(store.schema(), nl=False)
+        typer.echo(sql, nl=False)
 
 
 async def create_tables(host: AnyApp, consumers: Sequence[AnyConsumer]) -> None:
@@ -117,8 +131,17 @@ async def create_tables(host: AnyApp, consumers: Sequence[AnyConsumer]) -> None:
     listed = outboxes_of(host)
     outboxes = [await listed.open(name) for name in listed]
     for postroom in outboxes:
+        await _require_startable(host, postroom, consumers)
         await _migrate(postroom, eprint)
     await _migrate_inboxes(outboxes, consumers, eprint)
+
+
+async def _require_startable(
+    host: AnyApp, postroom: Postroom, consumers: Sequence[AnyConsumer]
+) -> None:
+    homes = {postroom.name, None} if postroom is not host else {None}
+    own = [consumer for name in homes for consumer in belonging_to(host, name, consumers)]
+    await require_startable(postroom, for_outbox(postroom, own))
 
 
 async def _migrate_inboxes(
@@ -128,13 +151,15 @@ async def _migrate_inboxes(
     migrated = {postroom.store.location for postroom in outboxes}
     for store in (consumer.store for consumer in consumers if isinstance(consumer, Consumer)):
         if store.location not in migrated:
-            await store.open()
-            try:
+            async with AsyncExitStack() as stack:
+                if outboxes:  # the checks may have opened it
+                    await resources_of(outboxes[0]).open_store(store, wait=False)
+                else:
+                    await store.open()
+                    stack.push_async_callback(store.close)
                 applied = ", ".join(await store.migrate())
                 outcome = f"applied {applied}" if applied else "up to date"
                 report(f"{redacted(driver_url(store))}: {outcome}")
-            finally:
-                await store.close()
 
 
 def _has_many_outboxes(context: typer.Context, file: Path) -> bool:
@@ -153,12 +178,14 @@ async def _init_many(context: typer.Context, *, as_json: bool) -> None:
     report = (lambda _: None) if as_json else echo
     if not covers_all(context):
         async with opened(context) as postroom:
+            await _require_startable(postroom, postroom, chosen_consumers(context, ()))
             done = await _prepare(context, postroom, report)
         if as_json:
             print_json(done)
         return
 
     async def migrate(postroom: Postroom) -> dict[str, object]:
+        await _require_startable(outboxes, postroom, chosen_consumers(context, ()))
         return await _migrate(postroom, lambda line: report(f"outbox {postroom.name}: {line}"))
 
     async with opened_all(context) as outboxes:

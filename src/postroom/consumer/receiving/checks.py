@@ -2,6 +2,7 @@
 
 import asyncio
 from collections.abc import Collection, Iterator
+from dataclasses import replace
 from datetime import timedelta
 from functools import partial
 
@@ -82,15 +83,16 @@ def _missed_topics(options: ConsumerOptions, pattern: str) -> list[str]:
     return sorted(topic for topic in topics if topic and not subscribes_to(options, prefix + topic))
 
 
-async def refusal(
+async def refusals(
     options: ConsumerOptions, broker: object, accept_losses: Collection[str]
-) -> Problem | None:
+) -> list[Problem]:
     """Return why it must not subscribe. Raises BrokerUnavailable and StoreUnavailable."""
-    return (
-        split_keys(options, broker)
-        or await _compacted(options, broker, accept_losses)
-        or await _forgotten_position(options, broker)
-    )
+    found = [
+        split_keys(options, broker),
+        await _compacted(options, broker, accept_losses),
+        await _forgotten_position(options, broker),
+    ]
+    return [replace(problem, refuses=True) for problem in found if problem]
 
 
 async def _compacted(
@@ -183,11 +185,12 @@ class SubscriptionChecks:
         """
         options = self._options
         try:
-            refused = await refusal(options, self._broker, accepted_losses.get())
+            refused = await refusals(options, self._broker, accepted_losses.get())
         except StoreUnavailable as error:
             raise BrokerUnavailable(error.reason) from error  # pauses and subscribes again
         if refused:
-            raise SettingsError(f"consumer {options.name}: {refused.problem}; {refused.fix}")
+            first = refused[0]
+            raise SettingsError(f"consumer {options.name}: {first.problem}; {first.fix}")
         issues = list(unsupported_names(options, self._broker))
         broker = with_defaults(self._broker)
         issues += await broker.check_subscription(options.group, options.topics, repair=True)

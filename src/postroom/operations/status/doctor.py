@@ -38,7 +38,7 @@ from postroom.operations.old_topics import unsent_to_old_topics
 from postroom.operations.passive import can_browse, ping
 from postroom.operations.shared_groups import shared_groups
 from postroom.operations.sources import Database, Sources
-from postroom.operations.status import advice, skips
+from postroom.operations.status import advice, skips, upgrade
 from postroom.operations.status.gaps import NOT_CHECKED
 from postroom.operations.status.health import unconsumed_queues
 from postroom.operations.status.problems import ProblemCode, StatusNotice
@@ -226,6 +226,8 @@ class Checker:
         """Check the stores, consumers and brokers, and read the status."""
         postroom, sources = self._postroom, self._sources
         resources_of(postroom).know(consumer.group for consumer in sources.consumers)
+        if await self._check_upgrade():
+            return self
         await self._check_stores()
         self._checked += [
             f"store of {consumer.name}"
@@ -256,13 +258,34 @@ class Checker:
             self._findings += _skipped(brokers, sources.consumers)
         return self
 
+    async def _check_upgrade(self) -> bool:
+        """Return whether a database has an older release's tables, and if so check the upgrade."""
+        postroom, consumers = self._postroom, self._sources.consumers
+        older = False
+        for database in (database for database in self._sources.databases if not database.down):
+            store, name = database.store, self._name_of(database)
+            with suppress(StoreError):  # the checks of the store report it
+                await resources_of(postroom).open_store(store, wait=False)
+                if (alive := await store.older_processes()) is not None:
+                    older = True
+                    self._checked.append(f"{name}, for its upgrade")
+                    await self._collect(name, upgrade.store_findings(name, store, alive))
+                    self._add(await store_checks.missing_grants(name, store, consumers=True))
+        if older:
+            findings = upgrade.start_findings(postroom, consumers)
+            self._findings += [finding async for finding in findings]
+            self._findings += upgrade.changed_defaults(postroom, consumers)
+        return older
+
+    def _name_of(self, database: Database) -> str:
+        url = redacted(self._postroom.settings.store)
+        return f"store of {database.owner}" if database.owner else f"store {url}"
+
     async def _check_stores(self) -> None:
         sources = self._sources
         usable: dict[str, Database] = {}
         for database in (database for database in sources.databases if not database.down):
-            url = redacted(self._postroom.settings.store)
-            name = f"store of {database.owner}" if database.owner else f"store {url}"
-            self._checked.append(name)
+            self._checked.append(name := self._name_of(database))
             if await self._collect(
                 name, self._store_findings(name, database), owner=database.owner
             ):
@@ -352,6 +375,7 @@ class Checker:
         ]
         yield store_checks.hard_link("store", store)
         yield store_checks.low_disk("store", store)
+        yield await store_checks.missing_grants(name, store, consumers=bool(consumers))
         async for finding in diagnosed("store", store):
             yield finding
         yield await store_checks.clock_skew(name, store)

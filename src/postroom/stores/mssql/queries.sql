@@ -219,8 +219,9 @@ where {one-row} and state = 'waiting' and blocks = 0;
 
 -- name: new-start
 {unless-duplicate};
-insert into postroom_start (message_key, consumer, message_id, attempt, count, started_at)
-select :message_key, :consumer, :message_id, :attempt, 0, {now}
+insert into postroom_start
+    (message_key, consumer, message_id, attempt, count, started_at, schema_version)
+select :message_key, :consumer, :message_id, :attempt, 0, {now}, {schema-version}
 where not exists (
     select 1 from postroom_start with (forceseek, index(postroom_start_pk), updlock, rowlock)
     where {one-message}
@@ -289,6 +290,17 @@ where version = 1 and applied_at = :created and {database-name} = cast(:database
 
 -- name: identity
 select {database-name}, applied_at from postroom_schema where version = 1;
+
+-- name: account
+select quotename(user_name());
+
+-- name: may
+-- A table that does not exist yet will have the permissions of its schema.
+select iif(
+    has_perms_by_name(cast(:name as varchar(128)), 'OBJECT', cast(:privilege as varchar(16))) = 1
+        or has_perms_by_name(schema_name(), 'SCHEMA', cast(:privilege as varchar(16))) = 1,
+    1, 0
+);
 
 -- name: tables
 select iif(object_id(N'postroom_schema', N'U') is null, 0, 1);

@@ -215,8 +215,11 @@ update postroom_outbox force index (primary) set due_at = {now}
 where {one-row} and state = 'waiting' and blocks = 0;
 
 -- name: new-start
-insert into postroom_start (consumer, message_key, message_id, attempt, count, started_at)
-values (unhex(:consumer), unhex(:message_key), unhex(:message_id), :attempt, 0, {now})
+insert into postroom_start
+    (consumer, message_key, message_id, attempt, count, started_at, schema_version)
+values (
+    unhex(:consumer), unhex(:message_key), unhex(:message_id), :attempt, 0, {now}, {schema-version}
+)
 on duplicate key update count = count;
 
 -- name: start
@@ -286,6 +289,12 @@ select database(), applied_at from postroom_schema where version = 1;
 
 -- name: table-named
 select count(*) from information_schema.tables where table_schema = database() and table_name;
+
+-- name: account
+select concat(
+    quote(left(current_user(), char_length(current_user()) - locate('@', reverse(current_user())))),
+    '@', quote(substring_index(current_user(), '@', -1))
+);
 
 -- name: tables
 {table-named} = 'postroom_schema';

@@ -40,6 +40,13 @@ from postroom.stores.sql.statements import Values
 
 _UNKNOWN_VARIABLE = 1193
 _LOCK_TIMEOUT = 1205
+_DENIED, _NO_TABLE_OR_COLUMN = 1142, (1146, 1054, 1143)
+_NEEDING = {
+    "select": "select unknown_column from {}",
+    "insert": "insert into {} (unknown_column) values (0)",
+    "update": "update {} set unknown_column = 0",
+    "delete": "delete from {} where unknown_column",
+}
 _NO_NAMED_LOCKS = {1105, 1235}
 """The errors with which Percona XtraDB Cluster and MariaDB's Galera refuse GET_LOCK."""
 _POLLS_UNTIL_IDLE = 20
@@ -241,6 +248,17 @@ class MysqlStore(PollingStore):
             return int(batched or after != before)
 
         return Statement(isolation, [{}], "early-snapshot", steps=check)
+
+    async def _may(self, tx: Transaction, privilege: str, table: str) -> bool:
+        # No catalog shows what roles and wildcards grant. The column does not exist, so the
+        # statement never runs.
+        try:
+            await tx.script(_NEEDING[privilege].format(table))
+        except Exception as error:
+            if mysql_number(error) not in {_DENIED, *_NO_TABLE_OR_COLUMN}:
+                raise
+            return mysql_number(error) != _DENIED
+        return True
 
     async def diagnose(self) -> Sequence[Problem]:
         """Return how the tables differ from the migrations, and which are not transactional."""

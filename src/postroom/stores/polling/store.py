@@ -30,7 +30,7 @@ from postroom.stores.polling.pool import Pool
 from postroom.stores.polling.server import Mode, Server, Timeouts
 from postroom.stores.polling.transaction import Transaction
 from postroom.stores.rows import by_route, new_row, text_of, used_lanes
-from postroom.stores.sql import admin, dialect, migrations
+from postroom.stores.sql import admin, dialect, grants, migrations
 from postroom.stores.sql.overdue import place_overdue
 from postroom.stores.sql.queries import load_migrations, load_queries
 from postroom.stores.sql.servers import ServerStore
@@ -140,8 +140,23 @@ class PollingStore(ServerStore):
 
     async def located(self) -> Statement:
         """Return the statement that affects 1 row in a transaction in this database, else 0."""
-        ((database, created),) = await self._pool.run(None, lambda tx: tx.rows("identity"))
+        read = partial(self._pool.run, None, lambda tx: tx.rows("identity"))
+        ((database, created),) = await self._also_before_upgrade(read)
         return self._statement("here", [{"database": database, "created": created}])
+
+    async def missing_grants(self, *, consumers: bool) -> Sequence[str]:  # noqa: ARG002
+        """Return the statements for the current account, also for tables that do not exist yet."""
+        prefix = self._sql["schema-table"].removesuffix("schema")
+        needs = grants.used_by(self._sql, grants.tables_of(self._migrations))
+
+        async def find(tx: Transaction) -> Sequence[str]:
+            account = await tx.value("account")
+            return await grants.missing(needs, f"{prefix}relay", account, partial(self._may, tx))
+
+        return await self._pool.run(None, find, checked=False)
+
+    async def _may(self, tx: Transaction, privilege: str, table: str) -> bool:
+        return bool(await tx.value("may", privilege=privilege, name=table))
 
     async def server(self, *, max_age: float) -> str | None:
         """Return the identity of the server that new connections reach."""

@@ -271,8 +271,8 @@ where starts_with(stored.route, 'inbox:')
 
 -- name: start
 insert into postroom_start as last
-    (consumer, message_key, message_id, attempt, count, started_at)
-values (:consumer, :message_key, :message_id, :attempt, 1, {now})
+    (consumer, message_key, message_id, attempt, count, started_at, schema_version)
+values (:consumer, :message_key, :message_id, :attempt, 1, {now}, {schema-version})
 on conflict (consumer, message_key) do update set
     count = case when last.attempt = excluded.attempt then last.count + 1 else 1 end,
     attempt = excluded.attempt, started_at = excluded.started_at
@@ -353,6 +353,12 @@ where datname = current_database() and cast(oid as bigint) = cast(:number as big
 
 -- name: encoding
 select current_setting('server_encoding');
+
+-- name: account
+select quote_ident(current_user);
+
+-- name: may
+select has_table_privilege(to_regclass(cast(:name as text)), cast(:privilege as text));
 
 -- name: drop-leftovers
 -- DROP TABLE leaves these, and the first migration would fail on them.

@@ -199,7 +199,8 @@ class PostgresqlStore(ServerStore):
 
     async def located(self) -> Statement:
         """Return the statement that affects 1 row in a transaction in this database, else 0."""
-        ((number, started),) = await self._database.read(lambda tx: tx.rows("identity"))
+        read = partial(self._database.read, lambda tx: tx.rows("identity"))
+        ((number, started),) = await self._also_before_upgrade(read)
         return Statement(self._sql["here"], [{"number": number, "started": started}], "here")
 
     async def server(self, *, max_age: float) -> str | None:
@@ -235,6 +236,16 @@ class PostgresqlStore(ServerStore):
         sql = script(self._migrations, self._sql["migrated"], begin="begin", now="null")
         name = self._names.schema
         return sql if name is None else f"{create_schema(name)};\n\n{sql}"
+
+    async def missing_grants(self, *, consumers: bool) -> Sequence[str]:
+        """Return the statements for the current role; none before the migration copies grants."""
+        from postroom.stores.postgresql.grants import missing_grants  # noqa: PLC0415 - not for a put
+
+        if await self.pending_migrations():
+            return ()
+        return await self._database.read(
+            lambda tx: missing_grants(tx, self._names, consumers=consumers)
+        )
 
     async def diagnose(self) -> Sequence[Problem]:
         """Return how the tables differ from their migrations, and a session that blocks relays."""

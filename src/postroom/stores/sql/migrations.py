@@ -7,10 +7,14 @@ statements queue behind it.
 
 from collections.abc import Sequence
 from functools import partial
+from typing import TYPE_CHECKING
 
 from postroom.errors import SchemaMismatch
 from postroom.stores.sql.dialect import Dialect, Transaction
 from postroom.stores.sql.queries import LATEST, Migration
+
+if TYPE_CHECKING:
+    from postroom.stores.upgrade import PlainSql
 
 ALEMBIC_GUIDE = "docs/guides/alembic.md"
 
@@ -102,15 +106,32 @@ async def migrate(dialect: Dialect, migrations: Sequence[Migration], driver: str
     return applied
 
 
+async def older_processes(
+    tx: Transaction, migrations: Sequence[Migration], location: str, driver: str
+) -> list[str] | None:
+    """Return the live relays and workers; None unless a pending migration shuts them out."""
+    from postroom.stores import upgrade  # noqa: PLC0415 - not for a put
+
+    missing = await pending(tx, migrations, location)
+    if len(missing) == len(migrations) or not any(one.stops_older_processes for one in missing):
+        return None
+    return await upgrade.alive(_plain_sql(tx, driver))
+
+
 async def _upgrade(tx: Transaction, migration: Migration, driver: str) -> None:
     from postroom.stores import upgrade  # noqa: PLC0415 - not for a put
 
-    before_name = tx.sql["schema-table"].removesuffix("schema")
-    database = upgrade.PlainSql(driver, before_name.__add__, lambda sql: tx.fetch(sql, {}))
     if migration.converts:
-        await upgrade.convert(database, migration)
+        await upgrade.convert(_plain_sql(tx, driver), migration)
     else:
-        await upgrade.require_stopped(database)
+        await upgrade.require_stopped(_plain_sql(tx, driver))
+
+
+def _plain_sql(tx: Transaction, driver: str) -> PlainSql:
+    from postroom.stores.upgrade import PlainSql  # noqa: PLC0415 - not for a put
+
+    before_name = tx.sql["schema-table"].removesuffix("schema")
+    return PlainSql(driver, before_name.__add__, lambda sql: tx.fetch(sql, {}))
 
 
 def script(migrations: Sequence[Migration], migrated: str, *, begin: str, now: str) -> str:

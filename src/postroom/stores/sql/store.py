@@ -1,7 +1,7 @@
 """Implement the parts of the store contract that are the same on every SQL database."""
 
 from collections import Counter
-from collections.abc import Collection, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Collection, Mapping, Sequence
 from datetime import datetime, timedelta
 from functools import cached_property, partial
 from typing import TYPE_CHECKING, Any, cast
@@ -10,7 +10,7 @@ from postroom._internal.clock import nearest_moment, span_micros, to_micros
 from postroom._internal.logs import get_logger
 from postroom.connections.outages import caused_by_setup, disk_full
 from postroom.diagnostics import Problem
-from postroom.errors import StoreError, StoreUnavailable
+from postroom.errors import SchemaMismatch, StoreError, StoreUnavailable
 from postroom.message import Entry, Message, State
 from postroom.store import (
     IDENTIFIED_AGAIN,
@@ -145,6 +145,31 @@ class SqlStore(SqlWriter):
             migrations.pending, migrations=self._migrations, location=self._dialect.location
         )
         return [one.name for one in await self._dialect.read(find, checked=False)]
+
+    async def older_processes(self) -> Sequence[str] | None:
+        """Return the live relays and workers; None unless `migrate` would shut them out."""
+        known, location = self._migrations, self._dialect.location
+        return await self._dialect.read(
+            lambda tx: migrations.older_processes(tx, known, location, self.name), checked=False
+        )
+
+    def downgrade_script(self) -> str:
+        """Return the SQL that undoes the migration of records."""
+        if self.name == "mssql":  # its columns have unnamed constraints
+            return super().downgrade_script()
+        from postroom.stores.upgrade import going_back  # noqa: PLC0415 - not for a put
+
+        (migration,) = (one for one in self._migrations if one.stops_older_processes)
+        return going_back.script(migration, self._sql["schema-table"], self.name)
+
+    async def _also_before_upgrade[T](self, read: Callable[..., Awaitable[T]]) -> T:
+        """Run a read that a start's checks need; the tables of every release can answer it."""
+        try:
+            return await read()
+        except SchemaMismatch:
+            if await self.older_processes() is None:
+                raise
+            return await read(checked=False)
 
     async def uses_alembic(self) -> bool:
         """Return whether the database has Alembic's version table."""
@@ -319,7 +344,7 @@ class SqlStore(SqlWriter):
         """Return the consumers that have inbox rows, by name; fast for any table size."""
         until = _END_OF_TIME if at is None else to_micros(at)
         read = partial(admin.inboxes, window=window, until=until, old_before=self._old_before)
-        return await self._dialect.read(read, admin=True)
+        return await self._also_before_upgrade(partial(self._dialect.read, read, admin=True))
 
     @staticmethod
     async def _old_before(tx: Transaction, consumer: str, until: int, step: int) -> int | None:

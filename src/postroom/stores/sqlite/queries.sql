@@ -114,8 +114,8 @@ where substr(route, 1, 6) = 'inbox:' and (blocks = 1 or state not in ('sent', 'd
 
 -- name: start
 insert into postroom_start as last
-    (consumer, message_key, message_id, attempt, count, started_at)
-values (:consumer, :message_key, :message_id, :attempt, 1, :now)
+    (consumer, message_key, message_id, attempt, count, started_at, schema_version)
+values (:consumer, :message_key, :message_id, :attempt, 1, :now, {schema-version})
 on conflict (consumer, message_key) do update set
     count = case when last.attempt = excluded.attempt then last.count + 1 else 1 end,
     attempt = excluded.attempt, started_at = excluded.started_at

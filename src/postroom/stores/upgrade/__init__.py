@@ -11,26 +11,33 @@ from postroom.stores.sql.queries import Migration
 from postroom.stores.upgrade import limits, pauses, prunes
 from postroom.stores.upgrade.plain_sql import PlainSql
 
-__all__ = ["PlainSql", "convert", "require_stopped"]
+__all__ = ["PlainSql", "alive", "convert", "require_stopped"]
 
 _SUBJECTS = (pauses, prunes, limits)
 """Each has `convert`, which can be repeated, and `delete_old_rows`."""
 _NAMED = 5
 
 
-async def require_stopped(database: PlainSql) -> None:
-    """Raise OperationError while an older relay or worker is alive."""
+async def alive(database: PlainSql) -> list[str]:
+    """Return the names of the older relays and workers that are alive."""
     now = await database.now()
     relays = await database.select("relay", "name, seen_at, lease")
-    alive = {name for name, seen_at, lease in relays if abs(now - seen_at) <= lease}
-    for name, seen_at, text in await database.select("worker", "name, seen_at, report"):
+    names = {name for name, seen_at, lease in relays if abs(now - seen_at) <= lease}
+    has_workers = any("_workers" in name for (name,) in await database.select("schema", "name"))
+    workers = await database.select("worker", "name, seen_at, report") if has_workers else []
+    for name, seen_at, text in workers:
         with suppress(ValueError, TypeError, KeyError):  # another program's row
             report = json.loads(text)
             is_recent = abs(now - seen_at) <= report["valid_seconds"] * 1_000_000
             if is_recent and report["state"] != "stopped":
-                alive.add(name)
-    if alive:
-        names = ", ".join(sorted(alive)[:_NAMED]) + (", ..." if len(alive) > _NAMED else "")
+                names.add(name)
+    return sorted(names)
+
+
+async def require_stopped(database: PlainSql) -> None:
+    """Raise OperationError while an older relay or worker is alive."""
+    if found := await alive(database):
+        names = ", ".join(found[:_NAMED]) + (", ..." if len(found) > _NAMED else "")
         raise OperationError(
             f"the tables were not upgraded, because older relays or workers are alive: {names}",
             fix="stop them, also those inside web processes, and try again; one that was killed "

@@ -1,11 +1,13 @@
--- Older processes do not write `schema_version`, so they can get no lease and make no audited
--- change, even on an open connection. The constraint fails while one of them has a lease.
+-- Older processes do not write `schema_version`, so they can get no lease, start no consumer and
+-- make no audited change, even on an open connection. The constraint fails while one has a lease.
 delete from postroom_relay
 where abs(datediff_big(microsecond, '19700101', sysutcdatetime()) - seen_at) > lease;
 alter table postroom_relay add schema_version int not null default 0
     constraint postroom_stop_old_relays check (schema_version > 0);
 alter table postroom_audit add schema_version int not null constraint postroom_audit_older default 0;
 alter table postroom_audit drop constraint postroom_audit_older;
+alter table postroom_start add schema_version int not null constraint postroom_start_older default 0;
+alter table postroom_start drop constraint postroom_start_older;
 
 -- Which delayed message has a claim: the SHA-256 of its id. The record counts only while
 -- `assigned_until` equals `expires_at`, so whoever takes the claim again makes the record void.

@@ -2,8 +2,8 @@
 -- Writers queue behind a statement that waits for a table's lock, so it gives up quickly.
 set @own_timeout = @@session.lock_wait_timeout, session lock_wait_timeout = 1;
 
--- Older processes do not write `schema_version`, so they can get no lease and make no audited
--- change, even on an open connection. The constraint fails while one of them has a lease.
+-- Older processes do not write `schema_version`, so they can get no lease, start no consumer and
+-- make no audited change, even on an open connection. The constraint fails while one has a lease.
 delete from postroom_relay
 where abs(timestampdiff(microsecond, '1970-01-01', utc_timestamp(6)) - seen_at) > lease;
 set @step = (
@@ -19,6 +19,14 @@ set @step = (
     select if(count(*), 'do 0', 'alter table postroom_audit add column schema_version int not null')
     from information_schema.columns
     where table_schema = database() and table_name = 'postroom_audit'
+        and column_name = 'schema_version'
+);
+prepare step from @step;
+execute step;
+set @step = (
+    select if(count(*), 'do 0', 'alter table postroom_start add column schema_version int not null')
+    from information_schema.columns
+    where table_schema = database() and table_name = 'postroom_start'
         and column_name = 'schema_version'
 );
 prepare step from @step;

@@ -9,7 +9,7 @@ begin
             if own_timeout = '0' then
                 perform set_config('lock_timeout', '100ms', true);
             end if;
-            lock table postroom_unique, postroom_relay, postroom_audit;
+            lock table postroom_unique, postroom_start, postroom_relay, postroom_audit;
             exit;
         exception when lock_not_available then
             if tries_left = 0 then
@@ -22,14 +22,16 @@ begin
 end
 $postroom$;
 
--- Older processes do not write `schema_version`, so they can get no lease and make no audited
--- change, even on an open connection. The constraint fails while one of them has a lease.
+-- Older processes do not write `schema_version`, so they can get no lease, start no consumer and
+-- make no audited change, even on an open connection. The constraint fails while one has a lease.
 delete from postroom_relay
 where abs(cast(date_part('epoch', clock_timestamp()) * 1000000 as bigint) - seen_at) > lease;
 alter table postroom_relay add column schema_version integer not null default 0
     constraint stop_older_relays_and_workers check (schema_version > 0);
 alter table postroom_audit add column schema_version integer not null default 0;
 alter table postroom_audit alter schema_version drop default;
+alter table postroom_start add column schema_version integer not null default 0;
+alter table postroom_start alter schema_version drop default;
 
 -- Which delayed message has a claim: the SHA-256 of its id. The record counts only while
 -- `assigned_until` equals `expires_at`, so whoever takes the claim again makes the record void.

@@ -1,11 +1,14 @@
--- Older processes do not write `schema_version`, so they can get no lease and make no audited
--- change, even on an open connection. The constraint fails while one of them has a lease.
+-- Older processes do not write `schema_version`, so they can get no lease, start no consumer and
+-- make no audited change, even on an open connection. The constraint fails while one has a lease.
 delete from postroom_relay
 where abs(cast((julianday('now') - 2440587.5) * 86400000000 as integer) - seen_at) > lease;
 alter table postroom_relay add column schema_version integer not null default 0
     constraint stop_older_relays_and_workers check (schema_version > 0);
 alter table postroom_audit add column schema_version integer not null default 0;
 create trigger postroom_audit_writer before insert on postroom_audit when new.schema_version = 0
+begin select raise(abort, 'the tables are newer than this Postroom: upgrade Postroom'); end;
+alter table postroom_start add column schema_version integer not null default 0;
+create trigger postroom_start_writer before insert on postroom_start when new.schema_version = 0
 begin select raise(abort, 'the tables are newer than this Postroom: upgrade Postroom'); end;
 
 -- Which delayed message has a claim: the SHA-256 of its id. The record counts only while
