@@ -91,6 +91,9 @@ class HandlerTimeout(PostroomError):
 class UnknownType(PostroomError):
     """The consumer has no handler for this type or revision; a newer deployment may have one."""
 
+    lacks_handler = False
+    """Whether no handler takes the type at all."""
+
 
 class StoreError(PostroomError):
     """A database operation failed."""

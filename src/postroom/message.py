@@ -10,7 +10,7 @@ from datetime import UTC, datetime, timedelta
 from enum import StrEnum
 from functools import partial
 from types import MappingProxyType
-from typing import TYPE_CHECKING, Any, cast, get_origin
+from typing import TYPE_CHECKING, Any, Literal, cast, get_origin
 from uuid import UUID
 from weakref import WeakKeyDictionary
 
@@ -198,6 +198,23 @@ class State(StrEnum):
     """Failed permanently, with a reason; may block its key until an operator acts."""
 
 
+type WaitReason = Literal[
+    "running",  # its handler runs in a worker that has handed the row over
+    "peer",  # another worker's attempt has locked its inbox row
+    "locked",  # an unknown transaction has
+    "key",  # another message of its key is running
+    "interrupted",
+    "identified_again",
+    "lease_lost",
+    "version",  # an earlier version of its key is missing
+    "no_handler",
+    "no_class",  # for its revision
+    "expired",
+    "cancelled",
+    "committed",  # its handler has committed by itself, and then failed
+]
+
+
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Entry:
     """An outbox row: the message and its delivery state."""
@@ -223,7 +240,11 @@ class Entry:
     due_at: datetime | None = None
     settled_at: datetime | None = None
     error: str | None = None
-    """The reason for the last refusal, or why it is dead."""
+    """The reason for the last refusal, or why it is dead; only for people."""
+    wait_reason: WaitReason | None = None
+    """The cause of `error`, unless that is an ordinary failure."""
+    wait_detail: str | None = None
+    """The worker of a `running` row, the time used by a `version` wait, or a dead call's hook."""
     replayed: bool = False
     """Whether the outbox row was sent, then replayed, and has not been sent again yet."""
 

@@ -10,7 +10,6 @@ import pytest
 
 from postroom.store import Kept
 from postroom.store.outcome import Retry
-from postroom.store.reserved_rows import NO_HANDLER
 
 APPLICATION = """
 from postroom import Postroom
@@ -142,13 +141,15 @@ def test_only_init_mentions_alembics_autogenerate(application):
 
 
 def test_a_message_that_loses_its_handler_after_one_failure_is_reported(shop):
-    outcome = Retry(delay=timedelta(hours=1), error=f"{NO_HANDLER}shop.order-placed")
+    outcome = Retry(
+        delay=timedelta(hours=1), error="nobody takes shop.order-placed", wait_reason="no_handler"
+    )
     shop.keep(Kept("billing", shop.order(1), outcome, attempts=1))
     shop.lease("consumer", {"inbox:billing": True})
 
     (problem,) = shop.cli("status", "--json").json["problems"]
 
-    assert f"{NO_HANDLER}shop.order-placed" in problem
+    assert "nobody takes shop.order-placed" in problem
 
 
 def test_rehearse_says_how_to_accept_a_row_that_its_consumer_ignores(application):

@@ -16,6 +16,7 @@ from pymysql.converters import escape_item
 from postroom import Postroom, Settings
 from postroom.connections import sqlite3_transactions
 from postroom.store import Store
+from postroom.stores.ddl import tables_for
 from postroom.stores.mysql import MysqlStore
 from postroom.stores.postgresql import PostgresqlStore
 from postroom.stores.sqlite import SqliteStore
@@ -176,3 +177,19 @@ async def migrated(server, *, dump=None, now=data.START):
 def restored(release, subject, server, *, now):
     """Like `migrated`, with the rows that the release has recorded for a subject."""
     return migrated(server, dump=release / f"{flavor_of(server)}-{subject}.sql", now=now)
+
+
+def upgrade(database, version):
+    """Create the tables of an earlier schema version."""
+    if database.flavor == "sqlite":
+        database.store.path.touch()
+    with database.begin() as connection:
+        cursor = connection.cursor()
+
+        def fetch(sql):
+            cursor.execute(sql)
+            return cursor.fetchall() if cursor.description else []
+
+        tables = tables_for(database.store.name, schema=database.schema)
+        for step in tables.upgrade(version, fetch, concurrently=False):
+            step.run(fetch)

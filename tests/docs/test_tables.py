@@ -9,7 +9,8 @@ SOURCE = ROOT / "src/postroom"
 PAGE = (ROOT / "docs/reference/tables.md").read_text()
 TABLE = re.compile(r"create table (?:if not exists )?(\w+) \((.*?)\n\)", re.DOTALL)
 COLUMN = re.compile(r"(?m)^    (?!primary |unique |check |constraint |key by_)[`\[]?(\w+)")
-ADDED_COLUMN = re.compile(r"alter table (\w+) add (?:column )?(\w+)")
+ALTER = re.compile(r"alter table (\w+) (add [^;']+)")
+ADDED_COLUMN = re.compile(r"\badd (?!constraint)(?:column )?(\w+)")
 RESERVED_ID = re.compile(r'"(postroom:[a-z-]+:|postroom-probe|\\0[a-z]+:)')
 
 
@@ -18,8 +19,8 @@ def test_the_columns_are_those_of_the_migrations() -> None:
     for path in SOURCE.glob("stores/*/migrations/*.sql"):
         for table, body in TABLE.findall(path.read_text()):
             migrated[table].update(COLUMN.findall(body))
-        for table, column in ADDED_COLUMN.findall(path.read_text()):
-            migrated[table].add(column)
+        for table, changes in ALTER.findall(path.read_text()):
+            migrated[table].update(ADDED_COLUMN.findall(changes))
     documented = {}
     for section in PAGE.split("\n## "):
         if section.startswith("postroom_"):

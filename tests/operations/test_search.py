@@ -13,7 +13,6 @@ from postroom.operations import Operations, Search, Selection
 from postroom.retry import Backoff, RetryPolicy
 from postroom.store import Kept
 from postroom.store.outcome import Dead, Retry
-from postroom.store.reserved_rows import AWAITS_VERSION
 from postroom.stores.postgresql import PostgresqlStore
 from postroom.stores.sqlite import SqliteStore
 from tests.compat.connections import transactions
@@ -179,7 +178,9 @@ async def test_a_discarded_message_is_not_reported_as_handled(system):
 async def test_a_paused_route_and_a_version_gap(system):
     with sqlite3_transactions(system.path / "shop.db")() as connection:
         system.postroom.sync_outbox.put(connection, ready := order())
-    early = system.stored(Retry(delay=DAY, error=f"{AWAITS_VERSION}2", blocks=False))
+    early = system.stored(
+        Retry(delay=DAY, error="waits for version 2", blocks=False, wait_reason="version")
+    )
     routes = {"default": False, "inbox:billing": True}
     await system.postroom.store.lease("relay", routes=routes, lease=DAY, renewal=DAY)
 

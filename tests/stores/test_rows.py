@@ -22,6 +22,9 @@ def test_every_field_has_its_column() -> None:
         due_at=from_micros(5),
         settled_at=from_micros(11),
         error="no",
+        wait_reason="cancelled",
+        wait_detail="a hook",
+        replayed=True,
         message=Message(
             id="an id",
             type="type",

@@ -12,7 +12,6 @@ import pytest
 
 from postroom import Query, State
 from postroom.drivers import open_store
-from postroom.store.workers import HandOver
 from tests.support.stopping import COMMAND, is_running, pids
 from tests.support.waiting import until
 from tests.tasks.conftest import engine_url
@@ -269,8 +268,8 @@ async def test_a_job_that_ends_when_empty_resumes_the_call_of_a_killed_worker(sq
     await asyncio.to_thread(prepare, sqlite_url, "chain")
     with closing(sqlite3.connect("shop.db")) as database, database:
         database.execute(
-            "update postroom_outbox set state = 'waiting', blocks = 1, due_at = 1, error = ?",
-            [HandOver(None, "a killed worker").error],
+            "update postroom_outbox set state = 'waiting', blocks = 1, due_at = 1, "
+            "wait_reason = 'running', wait_detail = 'a killed worker'"
         )
 
     await asyncio.to_thread(subprocess.run, [*COMMAND, "run", "--until-empty"], check=True)

@@ -27,7 +27,8 @@ from postroom.operations import Operations
 from postroom.process import replacement
 from postroom.store.lane import lane_of
 from postroom.store.reserved_rows import notes_id
-from postroom.store.workers import HandOver, fingerprint, running_in
+from postroom.store.waits import running_in
+from postroom.store.workers import HandOver, fingerprint
 from postroom.stores.memory import MemoryStore
 from postroom.stores.sql import workers as sql_workers
 from postroom.stores.sql.store import SqlStore

@@ -14,7 +14,6 @@ from postroom.message import (
     message_type,
     upcasters,
 )
-from postroom.store.reserved_rows import NO_CLASS
 
 REVISION = "postroom-revision"
 """The header with the payload's revision; without it, the revision is 1."""
@@ -63,8 +62,8 @@ def revisions_of(message: Message, cls: Any) -> tuple[int, int]:
     known = known_revision(cls, message.type) or received
     if received > known:
         raise UnknownRevision(
-            f"{NO_CLASS}{received} of {message.type}: {cls.__qualname__} has revision {known}; "
-            "deploy the newer class",
+            f"no class reads revision {received} of {message.type}: {cls.__qualname__} has "
+            f"revision {known}; deploy the newer class",
             received,
         )
     return received, known
@@ -81,9 +80,9 @@ def upcast_data(data: object, message: Message, cls: type, *, since: int, until:
         step = steps.get(revision)
         if step is None:
             raise UnknownRevision(
-                f"{NO_CLASS}{since} of {message.type}: {cls.__qualname__} has revision {until}, "
-                f"but there is no upcaster from revision {revision}; write one: "
-                f"@upcast({cls.__qualname__}, from_revision={revision})"
+                f"no class reads revision {since} of {message.type}: {cls.__qualname__} has "
+                f"revision {until}, but there is no upcaster from revision {revision}; write "
+                f"one: @upcast({cls.__qualname__}, from_revision={revision})"
             )
         data = _apply_upcaster(step, data)
     return data

@@ -1,6 +1,5 @@
 """The message for a task's `on_failure` hook, and what links it to its call."""
 
-import re
 from uuid import UUID, uuid5
 
 from postroom.chain import CAUSATION, caused_by, chained, keeping_chain_headers
@@ -13,12 +12,11 @@ from postroom.store.tasks import TICK, DeadWithHook
 
 CALL_KEY = "task-key"
 """The header with the call's key. A hook has no key, because its dead call may block that."""
+CALL_EXPIRED = "task-expired"
+"""The header of a hook whose call has expired."""
 _MAX_ERROR = 1000
 _HOOK_IDS = UUID("c1d4a7e2-3b58-4f96-8a0d-6e2f9b7c5d13")
 """The namespace of the ids of hooks. No release may change how they are computed."""
-_QUEUED = "\non_failure was queued as "
-"""Begins the last line of a dead call's error, which outlasts every record of the hook."""
-_QUEUED_ID = re.compile(rf"{_QUEUED}([0-9a-f-]{{36}})\Z")
 
 
 def hook_id(call: Message, number: int) -> str:
@@ -35,18 +33,15 @@ def with_hook(dead: Dead, consumer: str, call: Message, message_id: str) -> Dead
     with caused_by(call), keeping_chain_headers():
         hook = chained(hook, trace=True, max_header_bytes=Limits().max_headers_bytes)
     headers = {**hook.headers, ERROR: dead.error.partition("\n")[0][:_MAX_ERROR]}
+    if dead.wait_reason == "expired":
+        headers[CALL_EXPIRED] = "true"
     if TICK in call.headers:
         headers[TICK] = call.headers[TICK]
     if call.key is not None:
         headers[CALL_KEY] = call.key
     kept = Kept(consumer, hook.with_headers(headers))
-    return DeadWithHook(dead.error + _QUEUED + message_id, dead.blocks, dead.attempted, hook=kept)
-
-
-def queued_hook_id(error: str | None) -> str | None:
-    """Return the hook's id in a dead call's error; None if the error names none."""
-    match = _QUEUED_ID.search(error or "")
-    return None if match is None else match[1]
+    error = f"{dead.error}\non_failure was queued as {message_id}"
+    return DeadWithHook(error, dead.blocks, dead.attempted, dead.wait_reason, message_id, hook=kept)
 
 
 def hook_type_of(call_type: str) -> str:

@@ -15,7 +15,7 @@ from postroom._internal.redact import without_credentials
 from postroom._internal.sensitive_errors import has_hidden_text, hide_text
 from postroom._printable import printable
 from postroom.codecs.revisions import UnknownRevision
-from postroom.connections.commit_guard import EndedByHandler
+from postroom.connections.commit_guard import ENDED_BY_HANDLER, EndedByHandler
 from postroom.connections.outages import caused_by_setup, outage
 from postroom.connections.protocols import BEGIN_HINT
 from postroom.connections.redaction import error_text
@@ -35,12 +35,12 @@ from postroom.errors import (
     UnknownType,
 )
 from postroom.events import DeadLettered, HandlerFailed, Skipped, SkipReason, Stored, Warned
-from postroom.message import Message, is_sensitive
+from postroom.message import Message, WaitReason, is_sensitive
 from postroom.retry import DEFAULT_RETRY, SHORT_RETRY, RetryAfter, RetryPolicy
 from postroom.store.outcome import Dead, Retry
-from postroom.store.reserved_rows import CANCELLED_BY, LEASE_LOST
 from postroom.store.tasks import TICK
 
+_CANCELLED_BY = "cancelled by "
 _UNCOUNTED_RETRY_DELAY = timedelta(seconds=2)
 """The delay before an uncounted retry."""
 
@@ -53,7 +53,7 @@ class LeaseLostError(RetryAfter):
     """Another process may have taken over a message whose handler has no transaction."""
 
     def __init__(self) -> None:
-        super().__init__(0.01, LEASE_LOST, count_attempt=False)
+        super().__init__(0.01, "the process lost its lease during the call", count_attempt=False)
 
 
 class TimeLimitError(HandlerTimeout):
@@ -64,7 +64,7 @@ class CancelledByRequest(HandlerTimeout):
     """An operator or the application has cancelled the message; its attempt ends like a timeout."""
 
     def __init__(self, message_id: str, actor: str) -> None:
-        super().__init__(CANCELLED_BY + actor)
+        super().__init__(_CANCELLED_BY + actor)
         self.message_id = message_id
         self.actor = actor
 
@@ -169,6 +169,9 @@ class FailurePolicy:
         """Return the outcome for a message stored in the inbox, which can wait indefinitely."""
         if isinstance(error, VersionGapError):
             return error.waiting()
+        return replace(self._stored(error, attempt), wait_reason=_wait_reason(error))
+
+    def _stored(self, error: BaseException, attempt: int) -> Retry | Dead:
         if isinstance(error, AmbiguousError):
             return Retry(
                 delay=_UNCOUNTED_RETRY_DELAY, error=f"{error}{_DATABASE_IS_UP}", attempted=False
@@ -184,6 +187,28 @@ class FailurePolicy:
             reason += "\n" if error.args[1] else " "
             reason += f"after {_with_traceback(cause)}"
         return self.decide(error, attempt, reason)
+
+
+def _wait_reason(error: BaseException) -> WaitReason | None:
+    match error:
+        case CancelledByRequest():
+            return "cancelled"
+        case EndedByHandler():
+            return "committed"
+        case LeaseLostError():
+            return "lease_lost"
+        case UnknownRevision():
+            return "no_class"
+        case UnknownType(lacks_handler=True):
+            return "no_handler"
+    return None
+
+
+def letter_reason(text: str) -> WaitReason | None:
+    """Return the cause of a dead letter in a broker, which has no place for more than the text."""
+    if text.startswith(_CANCELLED_BY):
+        return "cancelled"
+    return "committed" if text.startswith(ENDED_BY_HANDLER) else None
 
 
 def requested_retry(error: BaseException) -> RetryAfter | None:

@@ -16,7 +16,6 @@ from postroom.consumer.task_rules import MODULE, TaskRules
 from postroom.errors import SettingsError, UnknownType
 from postroom.message import Message, made_at
 from postroom.route import task_name
-from postroom.store.reserved_rows import NO_HANDLER
 
 MatchRule = Literal["task", "type", "only_handler", "envelope", "pattern", "topic", "destination"]
 
@@ -153,7 +152,9 @@ class Matcher:
         """Return the error for a message that no handler takes."""
         kind = message.type or ", ".join(envelope_types(message)) or _no_type(message)
         hint = self._hint(message)
-        return UnknownType(f"{NO_HANDLER}{kind}; {hint}" if hint else f"{NO_HANDLER}{kind}")
+        error = UnknownType(f"no handler takes {kind}" + (f"; {hint}" if hint else ""))
+        error.lacks_handler = True
+        return error
 
     def _hint(self, message: Message) -> str | None:
         """Name the handler that was probably meant, and the way to reach it."""

@@ -5,7 +5,10 @@ from datetime import timedelta
 from enum import StrEnum
 from typing import Literal
 
-from postroom.store.reserved_rows import LOCKED
+from postroom.store.outcome import Retry
+
+LOCK_ADVICE = "look for a slow handler, a frozen process or a transaction that stays open"
+LOCKED = f"another transaction has locked its inbox row: {LOCK_ADVICE}"
 
 Action = Literal["retry", "dead", "ignore", "pause"]
 """What to do about a handler's error.
@@ -55,7 +58,15 @@ class Locked:
     """Only the message's key must wait, usually because its inbox row is locked."""
 
     delay: timedelta
-    reason: str = LOCKED
+    by_peer: bool = False
+    """Whether a live worker is known to run the message."""
+
+    def as_retry(self) -> Retry:
+        """Return the outcome for a stored message."""
+        if self.by_peer:
+            error = "it waits for another worker's attempt at it"
+            return Retry(self.delay, error, attempted=False, wait_reason="peer")
+        return Retry(self.delay, LOCKED, attempted=False, wait_reason="locked")
 
 
 @dataclass(frozen=True, slots=True)

@@ -4,7 +4,7 @@ Versions are not pruned under `ParkGaps`, where a quiet aggregate's next version
 Reprocessing resets a key's version only if it includes the newest message.
 """
 
-import re
+import json
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass
 from datetime import datetime, timedelta
@@ -12,22 +12,20 @@ from typing import NamedTuple
 
 from postroom._internal.arguments import check_fields
 from postroom._internal.cache import BoundedCache
-from postroom._internal.clock import check_span
+from postroom._internal.clock import check_span, from_micros, span_micros, to_micros
 from postroom._internal.durations import convert_durations
 from postroom._printable import printable
 from postroom.connections.transaction import JoinedTransaction
 from postroom.consumer.registration import DEFAULT_VERSION, Registration
 from postroom.errors import SettingsError
-from postroom.message import Message
+from postroom.message import Entry, Message
 from postroom.store import Writer
 from postroom.store.outcome import Retry
-from postroom.store.reserved_rows import AWAITS_VERSION
 
 FIRST_GAP_RETRY = timedelta(milliseconds=250)
 """The delay before the first retry of a message that waits for the previous version."""
 
 
-_WAIT = re.compile(r", since (\S+)(?: \(([\d.]+) s of patience used by (\S+)\))?")
 _LOWEST, _HIGHEST = -(2**63), 2**63 - 1
 
 
@@ -82,7 +80,7 @@ def require_one_key_field(consumer: str, handlers: Iterable[Registration]) -> No
 
 
 class GapWait(NamedTuple):
-    """How long a message has waited; kept in its row's error, so that it outlasts the process."""
+    """How long a message has waited; kept in its row, so that it outlasts the process."""
 
     since: datetime
     used: timedelta
@@ -95,38 +93,42 @@ class GapWait(NamedTuple):
         )
         return f", since {since} ({self.used.total_seconds():.3f} s of patience used by {until})"
 
+    def as_detail(self) -> str:
+        """Return the row's `wait_detail`."""
+        return json.dumps(
+            [to_micros(self.since), span_micros(self.used), to_micros(self.counted_until)]
+        )
+
+    @classmethod
+    def of(cls, row: Entry) -> GapWait | None:
+        """Return the row's wait so far, if it has recorded one."""
+        if row.wait_reason != "version" or row.wait_detail is None:
+            return None
+        since, used, until = json.loads(row.wait_detail)
+        return cls(from_micros(since), timedelta(microseconds=used), from_micros(until))
+
 
 class VersionGapError(Exception):
     """The previous version has not taken effect; the transaction was rolled back."""
 
     def __init__(self, key: str, version: int, *, too_large: bool) -> None:
         """Describe the missing version; `too_large` is true if the gap is too large to wait for."""
-        self.reason = printable(f"{AWAITS_VERSION}{version - 1} of {key}")
+        self.reason = printable(f"waits for version {version - 1} of {key}")
         super().__init__(self.reason)
         self.too_large = too_large
 
     def waiting(self, delay: timedelta = FIRST_GAP_RETRY, wait: GapWait | None = None) -> Retry:
         """Return the outcome that makes the message wait; its error names the missing version."""
         when = "" if wait is None else str(wait)
-        return Retry(delay=delay, error=self.reason + when, blocks=False, attempted=False)
-
-    def is_recorded_in(self, error: str | None) -> bool:
-        """Return whether a row with this error already waits for the same version."""
-        return error is not None and error.startswith(self.reason)
-
-    def wait_in(self, error: str | None) -> GapWait | None:
-        """Return the wait so far, if the row's error records it."""
-        if error is None or not self.is_recorded_in(error):
-            return None
-        match = _WAIT.fullmatch(error, len(self.reason))
-        if match is None:
-            return None
-        since, used, until = match.groups()
-        try:
-            parse = datetime.fromisoformat
-            return GapWait(parse(since), timedelta(seconds=float(used or 0)), parse(until or since))
-        except ValueError:
-            return None
+        detail = wait and wait.as_detail()
+        return Retry(
+            delay,
+            self.reason + when,
+            blocks=False,
+            attempted=False,
+            wait_reason="version",
+            wait_detail=detail,
+        )
 
 
 class VersionTracker:

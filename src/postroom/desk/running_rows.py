@@ -7,8 +7,6 @@ from postroom._printable import printable
 from postroom.errors import InvalidOperation
 from postroom.message import Entry, State
 from postroom.store import Query, Store, inbox_route
-from postroom.store.reserved_rows import AWAITS_PEER
-from postroom.store.workers import running_in
 
 DISCARD_NOTICED_WITHIN = 1.0
 """Seconds after which no worker starts a discarded row that it had already read."""
@@ -17,7 +15,7 @@ _NAMED = 3
 
 def is_handed_over(row: Entry) -> bool:
     """Return whether the row waits only for the end of its running attempt, or of a peer's."""
-    return row.state is State.WAITING and (running_in(row) is not None or row.error == AWAITS_PEER)
+    return row.state is State.WAITING and row.wait_reason in {"running", "peer"}
 
 
 def shown_state(row: Entry) -> str:

@@ -10,6 +10,7 @@ from postroom._internal.patterns import check_globs, matches_glob
 from postroom.app.wiring import resources_of
 from postroom.broker import HasDeadLetters, Sample, Source, UsesExisting, with_defaults
 from postroom.checks.takeovers import takeover_warnings
+from postroom.codecs.revisions import UnknownRevision
 from postroom.consumer import Consumer
 from postroom.consumer.derived import is_local
 from postroom.consumer.failures import hide_if_sensitive, reason_of
@@ -34,7 +35,6 @@ from postroom.operations.selection import scan_rows
 from postroom.operations.sources import Database, Sources
 from postroom.route import Route, type_title
 from postroom.store import Query, consumer_of
-from postroom.store.reserved_rows import NO_CLASS
 from postroom.store.workers import RuleStats
 
 _PAGE = 200
@@ -342,9 +342,9 @@ class Rehearser:
     ) -> tuple[Verdict, str | None]:
         if error is not None:
             return ("ignored", None) if error.action == "ignore" else ("unidentified", error.reason)
-        result, reason = await self._decode(consumer, message, None)
-        if is_skipped(consumer, result, reason):
-            return "ignored", None
+        result, reason = await self._decode(consumer, message, None, may_skip=True)
+        if result == "ignored":
+            return result, None
         key, content = (consumer.name, message.id), hash((message.type, message.payload))
         if key not in self._contents or not consumer.handlers.uses_inbox(message):
             self._contents[key] = content
@@ -450,7 +450,12 @@ class Rehearser:
         self._types[key].states[state] += 1
 
     async def _decode(
-        self, consumer: Consumer | None, message: Message, damage: str | None
+        self,
+        consumer: Consumer | None,
+        message: Message,
+        damage: str | None,
+        *,
+        may_skip: bool = False,
     ) -> tuple[Verdict, str | None]:
         if damage:
             return "undecodable", damage
@@ -466,15 +471,17 @@ class Rehearser:
             raise
         except Exception as error:  # noqa: BLE001 - a validator or an upcast may raise anything
             hide_if_sensitive(error, [message])
-            is_unknown = isinstance(error, UnknownType)
-            return "no_handler" if is_unknown else "undecodable", reason_of(error)
+            result: Verdict = "no_handler" if isinstance(error, UnknownType) else "undecodable"
+            if may_skip and is_skipped(consumer, result, error):
+                return "ignored", None
+            return result, reason_of(error)
         return "ok", None
 
 
-def is_skipped(consumer: Consumer, result: Verdict, error: str | None = None) -> bool:
+def is_skipped(consumer: Consumer, result: Verdict, error: BaseException | None = None) -> bool:
     """Return whether the consumer's `errors` ignore a message with this result."""
     rule = consumer.errors.get(UnknownType if result == "no_handler" else Undecodable)
-    return result != "ok" and rule == "ignore" and NO_CLASS not in (error or "")
+    return rule == "ignore" and not isinstance(error, UnknownRevision)
 
 
 def useless_rules(identifier: Identifier) -> list[RuleStats]:

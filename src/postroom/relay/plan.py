@@ -7,9 +7,8 @@ from datetime import datetime
 from postroom.message import Entry
 from postroom.store.lane import lane_of
 from postroom.store.outcome import Dead, Settled
-from postroom.store.reserved_rows import HAS_EXPIRED
 
-EXPIRED = Dead(error=HAS_EXPIRED, blocks=False, attempted=False)
+EXPIRED = Dead("expired while it waited", blocks=False, attempted=False, wait_reason="expired")
 
 
 @dataclass(slots=True)

@@ -12,7 +12,6 @@ from postroom.store.contract import (
 from postroom.store.lane import Pause
 from postroom.store.tasks import ScheduleRecord
 from postroom.store.values import (
-    IDENTIFIED_AGAIN,
     IDLE_INTERVALS,
     KEPT_FAILURES,
     MAX_PAUSE_REASON,
@@ -38,7 +37,6 @@ from postroom.store.values import (
 )
 
 __all__ = [
-    "IDENTIFIED_AGAIN",
     "IDLE_INTERVALS",
     "KEPT_FAILURES",
     "MAX_PAUSE_REASON",

@@ -3,6 +3,7 @@
 from collections.abc import Sequence
 from typing import NamedTuple
 
+from postroom.message import WaitReason
 from postroom.store import RelayStatus
 
 BLOCK = 4096
@@ -31,6 +32,7 @@ class DeadRows(NamedTuple):
     types: Sequence[str] = ()
     errors: Sequence[str] = ()
     """Their first lines; a long one is cut after at least 1000 characters."""
+    wait_reasons: Sequence[WaitReason | None] = ()
 
 
 class Place(NamedTuple):

@@ -5,7 +5,7 @@ from datetime import timedelta
 from typing import Literal, cast
 
 from postroom._internal.fast_init import draft_of
-from postroom.message import Entry
+from postroom.message import Entry, WaitReason
 
 SkipReason = Literal["duplicate", "stale", "ignored", "expired"]
 """Why a delivery ended without an effect."""
@@ -26,6 +26,9 @@ class Retry:
     """False if it waits for an earlier message, so the others of its key must continue."""
     attempted: bool = True
     """False if the message is not at fault, as with an unknown type; no attempt is counted."""
+    wait_reason: WaitReason | None = None
+    wait_detail: str | None = None
+    """These two become those of the `Entry`."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -36,6 +39,9 @@ class Dead:
     blocks: bool
     attempted: bool = True
     """False if it was never published, as when it expired; no attempt is counted."""
+    wait_reason: WaitReason | None = None
+    wait_detail: str | None = None
+    """These two become those of the `Entry`."""
 
 
 Outcome = Sent | Retry | Dead

@@ -1,4 +1,4 @@
-"""Rows that are stored in a table with another purpose, and error texts that stand for a state.
+"""Rows that are stored in a table with another purpose.
 
 Processes of other releases read them, so they cannot change. New state gets its own table or
 column. docs/reference/tables.md lists them for operators.
@@ -11,57 +11,13 @@ from hashlib import sha256
 from secrets import token_hex
 from typing import NamedTuple, Self
 
-from postroom.message import Entry
-from postroom.store import IDENTIFIED_AGAIN, Failure, inbox_route
+from postroom.store import Failure, inbox_route
 
 RELAYS = ""
 """Takes the place of a consumer's name in the server record that all relays share."""
 
-# The `error` of a stored message.
-AWAITS_PEER = "it waits for another worker's attempt at it"
-AWAITS_KEY = "it waits for a running message of its key"
-AWAITS_HANDLER = "its handler is still running"
-"""Only read: stored rows may still have it."""
-WAS_INTERRUPTED = "its handler was interrupted"
-LEASE_LOST = "the process lost its lease during the call"
-HAS_EXPIRED = "expired while it waited"
-LOCK_ADVICE = "look for a slow handler, a frozen process or a transaction that stays open"
-LOCKED = f"another transaction has locked its inbox row: {LOCK_ADVICE}"
-# The beginning of such an error.
-CANCELLED_BY = "cancelled by "
-NO_HANDLER = "no handler takes "
-NO_CLASS = "no class reads revision "
-RUNNING_IN = "its handler is still running in "
-AWAITS_VERSION = "waits for version "
-
 _STALL_DATE = datetime(2000, 1, 1, tzinfo=UTC)
 """Keeps stall reports out of the counts of recent failures."""
-
-
-def worker_named_by(error: str) -> str | None:
-    """Return the worker that has handed over a row with this error."""
-    return error.removeprefix(RUNNING_IN) if error.startswith(RUNNING_IN) else None
-
-
-def waits_without_failure(row: Entry) -> bool:
-    """Return whether the row's error only says that a handler runs, or is about to."""
-    states = (AWAITS_PEER, AWAITS_KEY, AWAITS_HANDLER, WAS_INTERRUPTED, IDENTIFIED_AGAIN)
-    return row.error in states or worker_named_by(row.error or "") is not None
-
-
-def met_other_attempt(row: Entry) -> bool:
-    """Return whether the row was postponed, because another process may be handling it."""
-    return row.error in (LOCKED, AWAITS_PEER)
-
-
-def lacks_handler(error: str) -> bool:
-    """Return whether a worker without the handler has left the message to the others."""
-    return error.startswith(NO_HANDLER)
-
-
-def waits_for_version(error: str) -> bool:
-    """Return whether the message waits for another version of its key."""
-    return error.startswith(AWAITS_VERSION)
 
 
 def all_workers(consumer: str) -> str:

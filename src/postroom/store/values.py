@@ -21,7 +21,6 @@ IDLE_INTERVALS = 100
 """The number of intervals in a retention window; those with an idle consumer do not count."""
 POSITIONS_KEPT = "positions_kept"
 """True in the audit record of a replay that recorded the first seq of each row that it moved."""
-IDENTIFIED_AGAIN = "it was identified again, and waits for its turn"
 
 
 def inbox_route(consumer: str) -> str:

@@ -9,9 +9,13 @@ from typing import Literal, NamedTuple
 from postroom.message import Entry
 from postroom.store.lane import Lane
 from postroom.store.outcome import Retry, SkipReason
-from postroom.store.reserved_rows import RUNNING_IN, WAS_INTERRUPTED, worker_named_by
 
-INTERRUPTED = Retry(delay=timedelta(0), error=WAS_INTERRUPTED, attempted=False)
+INTERRUPTED = Retry(
+    delay=timedelta(0),
+    error="its handler was interrupted",
+    attempted=False,
+    wait_reason="interrupted",
+)
 """The outcome that ends a handover without a result."""
 Bottleneck = Literal[
     "transactions",
@@ -220,17 +224,14 @@ class HandOver(NamedTuple):
     lane: Lane | None = None
     """Its lane, until the worker knows that the row is waiting."""
 
-    @property
-    def error(self) -> str:
-        """The text in the waiting row, which fences the worker's writes."""
-        return RUNNING_IN + self.worker
+
+def handed_over(worker: str, delay: timedelta) -> Retry:
+    """Return the outcome of a row that waits for this worker, which alone may then change it."""
+    # Not the text of 0.8.0, whose frozen worker would take the row for its own.
+    error = f"it is running in {worker}"
+    return Retry(delay, error, attempted=False, wait_reason="running", wait_detail=worker)
 
 
 def fingerprint(message_id: str) -> str:
     """Return a short hash that stands for an id in records that `erase` does not search."""
     return hashlib.sha256(message_id.encode("utf-8", "surrogatepass")).hexdigest()[:16]
-
-
-def running_in(entry: Entry) -> str | None:
-    """Return the worker that has handed the row over; it may have died since."""
-    return worker_named_by(entry.error or "")

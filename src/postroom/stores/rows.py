@@ -17,11 +17,10 @@ from postroom.store import Addressed, AuditRecord, InboxStatus, RelayStatus, inb
 from postroom.store.debouncing import QueuedRow
 from postroom.store.external import MARK
 from postroom.store.lane import Lane, lane_of
+from postroom.store.outcome import Dead, Retry
 from postroom.store.statement import Scalar
 from postroom.store.tasks import TICK
 
-REPLAY_MARK = "[postroom-replay]"
-"""Begins the `error` column while `Entry.replayed` holds; equals the query `replay-mark`."""
 _SHOWN = 255
 _ATTEMPTS, _VERSION, _HEADERS, _PAYLOAD = 6, 7, 18, 19
 """Indexes of the columns that are validated or handled specially."""
@@ -103,14 +102,15 @@ def storable(text: str) -> str:
     return text.replace("\0", "\\x00").encode("utf-8", "backslashreplace").decode()
 
 
-def marked_error(entry: Entry, error: str) -> str:
-    """Return the `error` column of a row that failed; a replayed row keeps its mark."""
-    return f"{REPLAY_MARK} {error}" if entry.replayed else error
-
-
-def unmarked_error(stored: str) -> str:
-    """Return the text of an `error` column, without the mark of a replayed row."""
-    return stored[len(REPLAY_MARK) + 1 :] if stored.startswith(REPLAY_MARK) else stored
+def error_columns(source: Retry | Dead | Entry | None) -> dict[str, Scalar]:
+    """Return the columns that say why a row waits or is dead."""
+    if source is None:
+        return {"error": None, "wait_reason": None, "wait_detail": None}
+    return {
+        "error": source.error and storable(source.error),
+        "wait_reason": source.wait_reason,
+        "wait_detail": source.wait_detail,
+    }
 
 
 def digest(text: str) -> bytes:
@@ -135,7 +135,7 @@ def entry_of(row: Sequence[Any], *, typed: bool = False) -> Entry:
 
 def _entry(row: Sequence[Any], moment: Callable[[Any], datetime | None]) -> Entry:
     # Slicing makes a tuple; indexing an asyncpg record takes twice as long.
-    row = row[:21]
+    row = row[:24]
     message = _message_draft()
     message.type = row[14]
     message.payload = row[_PAYLOAD]
@@ -157,18 +157,15 @@ def _entry(row: Sequence[Any], moment: Callable[[Any], datetime | None]) -> Entr
     entry.message = message
     entry.attempts = row[_ATTEMPTS]
     entry.blocks = bool(row[5])
-    entry.behind = bool(row[20])
+    entry.behind = bool(row[23])
     entry.unreadable = None
     entry.created_at = None if row[11] is None else moment(row[11])
     entry.due_at = None if row[8] is None else moment(row[8])
     entry.settled_at = None if row[12] is None else moment(row[12])
-    error = row[17]
-    if error is not None and error.startswith(REPLAY_MARK):
-        entry.replayed = True
-        entry.error = None if error == REPLAY_MARK else error[len(REPLAY_MARK) + 1 :]
-    else:
-        entry.replayed = False
-        entry.error = error
+    entry.error = row[17]
+    entry.wait_reason = row[20] and text_of(row[20])
+    entry.wait_detail = row[21] and text_of(row[21])
+    entry.replayed = bool(row[22])
     entry.__class__ = Entry
     return cast("Entry", entry)
 
@@ -235,7 +232,8 @@ def _cleaned(row: Sequence[Any]) -> Sequence[Any]:
             values[place] = None if place == _VERSION else 0
     values[_HEADERS] = "{}"
     payload = row[_PAYLOAD]
-    return [*values, payload if isinstance(payload, bytes) else str(payload).encode(), row[20]]
+    payload = payload if isinstance(payload, bytes) else str(payload).encode()
+    return [*values, payload, *row[_PAYLOAD + 1 :]]
 
 
 def replayed(headers: Mapping[str, str], *, was_handled: bool) -> Mapping[str, str]:

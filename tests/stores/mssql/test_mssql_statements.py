@@ -36,7 +36,8 @@ VALUES = {
             r"\s+",
             """id route key type topic content_type headers error consumer message_id state name
             routes owner actor action detail outcome database pattern old_error server previous
-            expression timezone worker fingerprint report old_id subject cause reason""",
+            expression timezone worker fingerprint report old_id subject cause reason wait_reason
+            wait_detail group_name log_name""",
         ),
         HOSTILE,
     ),
@@ -126,7 +127,7 @@ def test_every_query_of_the_shared_procedures_exists_and_needs_no_more_than_on_m
 def test_a_query_is_valid_with_values_and_with_nulls(checker, name):
     values = values_of(name)
 
-    for given in (values, values | dict.fromkeys(OPTIONAL)):
+    for given in (values, values | dict.fromkeys((*OPTIONAL, "wait_reason", "wait_detail"))):
         *rows, count = checker.check(sent(SQL[name], given))
 
         assert count == ["int"]
@@ -214,7 +215,7 @@ async def test_every_filter_and_search_is_valid(checker):
     await browsing.next_scheduled(tx, query, 10)
     await browsing.entries_at(tx, [1])
 
-    assert {len(checker.check(batch)[0]) for batch in tx.batches} == {4, 5, 10, 21}
+    assert {len(checker.check(batch)[0]) for batch in tx.batches} == {4, 5, 10, 24}
     everything = "".join(tx.batches).replace("''", "'").replace("@", ":")
     assert [n for n in SQL if n.startswith("where-") and SQL[n] not in everything] == []
 

@@ -255,7 +255,7 @@ def test_no_query_of_the_relay_is_left_out() -> None:
         *("assign-call", "queued-after"),
         *("schedules", "has-schedule", "add-schedule", "change-schedule"),
         *("store-time", "not-blocking", "workers"),
-        *("as-waiting", "errors-among", "add-worker", "change-worker", "delete-worker"),
+        *("as-waiting", "reasons-among", "add-worker", "change-worker", "delete-worker"),
         *("cancels", "add-cancel", "delete-cancel", "delete-cancels"),
         *("highest-outbox", "highest-failure", "highest-audit"),
         *("archived", "erase-detail", "erase-error", "erase-failure"),
@@ -292,7 +292,7 @@ def test_no_query_of_the_relay_is_left_out() -> None:
         *("record", "record-more", "records", "start", "advance", "here", "restore-sequence"),
         *("newest", "newest-sorted"),
         *("record-failure", "alembic"),
-        *("replay-mark", "error-after-replay", "retain", "of-consumer"),
+        *("set-error", "no-error", "as-replayed", "retain", "of-consumer"),
         # Searches and lists: test_search.py checks that they do not read the sent rows.
         *("newest-dead", "last-seq-before", "count-sent-since", "audit-version", "by-state"),
         *("activity-sent", "activity-handled", "activity-failed", "divided-by", "start-of-error"),

@@ -43,7 +43,6 @@ from postroom.consumer.versions import VersionGapError
 from postroom.errors import CodecUnavailable, HandlerTimeout, SettingsError
 from postroom.message import Message
 from postroom.retry import RetryAfter
-from postroom.store.reserved_rows import AWAITS_PEER
 from postroom.store.statement import Statement
 
 _MAX_UNCOUNTED = 5
@@ -190,7 +189,7 @@ class FailureClassifier:
             # Only one message of a batch is listed.
             ends_batch = self._has_batches and worker.state == "stopping" and worker.running
             if worker.is_alive and (is_listed or ends_batch):
-                return Locked(self._database.locks.note_locked(message.id), AWAITS_PEER)
+                return Locked(self._database.locks.note_locked(message.id), by_peer=True)
         return None
 
     async def after_lock_timeout(self, message: Message) -> Locked:

@@ -10,12 +10,11 @@ from postroom import events
 from postroom._internal.skips import TypeLabels
 from postroom.consumer.failures import skip_event
 from postroom.message import Message
-from postroom.store.reserved_rows import HAS_EXPIRED
 from postroom.store.workers import SkipCount, Worker
 
 _KEPT = 7 * 24 * 3600.0
 """Seconds after its last skip for which a count is kept."""
-_OBSERVED = frozenset({events.Skipped, events.Duplicate, events.DeadLettered})
+_OBSERVED = frozenset({events.Skipped, events.Duplicate})
 
 
 @dataclass(slots=True)
@@ -58,8 +57,6 @@ class Skips:
             count.streak += 1
         elif isinstance(event, events.Duplicate):
             self.add(event.message, "stale" if event.stale else "duplicate")
-        elif isinstance(event, events.DeadLettered) and event.error == HAS_EXPIRED:
-            self.add(event.message, "expired")
 
     def add(self, message: Message, reason: events.SkipReason) -> None:
         """Report a message whose outcome is final."""

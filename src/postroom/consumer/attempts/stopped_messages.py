@@ -15,7 +15,6 @@ from collections.abc import Mapping
 from contextlib import suppress
 
 from postroom._internal.cache import BoundedCache
-from postroom.connections.commit_guard import ENDED_BY_HANDLER
 from postroom.consumer.options import ConsumerOptions
 from postroom.errors import StoreError
 from postroom.store import Store, inbox_route
@@ -83,8 +82,10 @@ class StoppedMessages:
             dead = await store.dead_rows(changed[-1] * BLOCK, (changed[0] + 1) * BLOCK - 1)
             seqs = [
                 seq
-                for seq, route, error in zip(dead.seqs, dead.routes, dead.errors, strict=True)
-                if route == self._route and ENDED_BY_HANDLER in error and seq not in self._seqs
+                for seq, route, reason in zip(
+                    dead.seqs, dead.routes, dead.wait_reasons, strict=True
+                )
+                if route == self._route and reason == "committed" and seq not in self._seqs
             ]
             for start in range(0, len(seqs), _PAGE):
                 for entry in await store.entries_at(seqs[start : start + _PAGE]):

@@ -220,7 +220,10 @@ class DeliveryProcessor:
     async def _expire(self, delivery: Delivery, attempt: int) -> Result | Unavailable:
         """Make it a dead letter; in the inbox, the store's clock has the last word."""
         if self._broker_retries:
-            return await self._dead_letter(delivery, EXPIRED.error, None)
+            result = await self._dead_letter(delivery, EXPIRED.error, None)
+            if result is Result.DEAD:
+                self._emit(skip_event(self._consumer, delivery.message, "expired"))
+            return result
         return await self._leave_to_inbox(delivery, attempt)
 
     async def _attempt(

@@ -16,8 +16,7 @@ from postroom.errors import StoreError
 from postroom.message import State
 from postroom.store import Kept, Query, inbox_route
 from postroom.store.outcome import Dead, Retry, Settled
-from postroom.store.reserved_rows import RUNNING_IN
-from postroom.store.workers import INTERRUPTED, HandOver
+from postroom.store.workers import INTERRUPTED, HandOver, handed_over
 
 _RELEASE_TIMEOUT = 1.0
 
@@ -37,8 +36,7 @@ class RunningRows:
             return row
         if message_id not in active.stored:
             active.start(self._extend_until_end(task, message_id))
-        error = RUNNING_IN + self._parts.name
-        return replace(row, outcome=Retry(delay=self._lease, error=error, attempted=False))
+        return replace(row, outcome=handed_over(self._parts.name, self._lease))
 
     async def settle(self, message_id: str, outcome: Retry | Dead) -> bool:
         """Record the outcome; return False if that fails, or no row waits for this worker."""

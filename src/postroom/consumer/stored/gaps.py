@@ -18,7 +18,6 @@ from postroom.consumer.versions import (
 from postroom.message import Entry, Message, State
 from postroom.store import Query, Store
 from postroom.store.outcome import Retry
-from postroom.store.reserved_rows import waits_for_version
 
 _IMMEDIATELY = timedelta(0)
 _MAX_DELAY = timedelta(seconds=30)
@@ -47,11 +46,6 @@ class GapScheduler:
         self._stored: asyncio.Queue[Message] = asyncio.Queue()
         parts.versions.on_stored = self._stored.put_nowait
 
-    def observe(self, event: events.Event) -> None:
-        """Queue a check for each row that the relay has set to wait for a version again."""
-        if isinstance(event, events.Retried) and waits_for_version(event.error):
-            self._stored.put_nowait(event.entry.message)
-
     async def run_beside(self, work: Awaitable[None]) -> None:
         """Await `work`, and meanwhile wake rows stored while their predecessor was committing."""
         async with task_group() as group:
@@ -79,9 +73,9 @@ class GapScheduler:
     async def wait(self, entry: Entry, gap: VersionGapError) -> Retry:
         """Return the message's next retry; skip the gap if it is too old or too large."""
         now = await self._store.now()
-        if not gap.is_recorded_in(entry.error):
+        if entry.wait_reason != "version":
             self._observers.emit(events.Stored(consumer=self._consumer, message=entry.message))
-        since, used, counted_until = gap.wait_in(entry.error) or GapWait(now, _IMMEDIATELY, now)
+        since, used, counted_until = GapWait.of(entry) or GapWait(now, _IMMEDIATELY, now)
         patience = self._versions.max_wait
         interval = min(patience / 10, FIRST_GAP_RETRY if gap.too_large else _LAG_INTERVAL)
         period = await self._catch_up.period(entry.message, now, interval)

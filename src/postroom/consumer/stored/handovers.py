@@ -33,8 +33,8 @@ from postroom.relay.leases import LaneLeases
 from postroom.store import Query, inbox_route
 from postroom.store.lane import Lane
 from postroom.store.outcome import Outcome, Retry, Settled
-from postroom.store.reserved_rows import AWAITS_KEY
-from postroom.store.workers import INTERRUPTED, HandOver, running_in
+from postroom.store.waits import running_in
+from postroom.store.workers import INTERRUPTED, HandOver, handed_over
 
 _LOST = (
     "%s runs again, because %s was killed or lost during it; that counts no attempt, so if it "
@@ -158,11 +158,11 @@ class Handovers:
         entry = row.entry
         renewal = self._options.lease / 3
         if entry.message.id in self.rows:
-            error = HandOver(entry, self._name).error
-            return Retry(delay=renewal, error=error, attempted=False)
+            return handed_over(self._name, renewal)
         worker = running_in(entry)
         if worker is None and entry.message.key in self.keys:
-            return Retry(delay=renewal, error=AWAITS_KEY, attempted=False)
+            error = "it waits for a running message of its key"
+            return Retry(renewal, error, attempted=False, wait_reason="key")
         if worker is None:
             return None
         if (entry.seq, worker) in self._overdue:
@@ -170,7 +170,7 @@ class Handovers:
             return None
         # As for a lease: after a stall of the database, a live worker needs time to renew.
         self._overdue[entry.seq, worker] = None
-        return Retry(delay=renewal, error=HandOver(entry, worker).error, attempted=False)
+        return handed_over(worker, renewal)
 
     async def settle(self, row: Row, outcome: Outcome) -> bool:
         """Record the outcome; return False if the row is no longer this worker's."""

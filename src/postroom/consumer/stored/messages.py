@@ -39,7 +39,7 @@ class StoredMessages(LaneOwner):
         name = options.name
         store = options.store
         self._gaps = GapScheduler(parts, store, catch_up)
-        listeners = [_event_translator(name, parts.observers), self._gaps.observe]
+        listeners = [_event_translator(name, parts.observers)]
         super().__init__(store, _relay_options(options), listeners, options.clock, parts.name)
         # Each renewal reads the pauses anyway, so it updates the subscription's too.
         self._leases.pauses[inbox_route(name)] = parts.database.pause

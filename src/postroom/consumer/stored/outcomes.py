@@ -13,7 +13,13 @@ from postroom.consumer.attempts.request import Attempt
 from postroom.consumer.attempts.shared import SharedParts
 from postroom.consumer.derived import failure_policy
 from postroom.consumer.failure_hooks import hook_id, with_hook
-from postroom.consumer.failures import AmbiguousError, LeaseLostError, pause_reason, retry_event
+from postroom.consumer.failures import (
+    AmbiguousError,
+    LeaseLostError,
+    pause_reason,
+    retry_event,
+    skip_event,
+)
 from postroom.consumer.result import AttemptOutcome, Failed, Locked, Result, Split, Unavailable
 from postroom.consumer.stored.gaps import GapScheduler
 from postroom.consumer.stored.lanes import Takeovers
@@ -114,6 +120,8 @@ class RowOutcomes:
             exception=result.error if isinstance(result, Failed) else None,
         )
         self._observers.emit(event)
+        if dead.wait_reason == "expired":
+            self._observers.emit(skip_event(self._consumer, row.entry.message, "expired"))
         if attempt is not None:
             attempt.free_error()
 
@@ -123,7 +131,7 @@ class RowOutcomes:
         if isinstance(result, Unavailable):
             return result
         if isinstance(result, Locked):
-            return Retry(delay=result.delay, error=result.reason, attempted=False)
+            return result.as_retry()
         error = result.error
         if isinstance(error, LeaseLostError) and attempt.scope is not None:
             losses = self._lost_leases.get(entry.message.id, 0) + 1
@@ -208,8 +216,7 @@ class RowOutcomes:
         return is_periodic or DEBOUNCE in message.headers or self._has_hook(message)
 
     async def _after_lock_timeout(self, message: Message) -> Retry:
-        locked = await self._attempts.failures.after_lock_timeout(message)
-        return Retry(delay=locked.delay, error=locked.reason, attempted=False)
+        return (await self._attempts.failures.after_lock_timeout(message)).as_retry()
 
     async def _next_hook_id(self, call: Entry) -> str:
         """Skip the ids of the hooks from before a replay, or this one would be a duplicate."""

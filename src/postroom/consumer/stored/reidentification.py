@@ -23,9 +23,9 @@ from postroom.consumer.receiving.identity import UnidentifiedError
 from postroom.consumer.result import Unavailable
 from postroom.errors import CodecUnavailable, StoreError
 from postroom.message import Entry, Message, State
-from postroom.store import IDENTIFIED_AGAIN, Query, Store, inbox_route
+from postroom.store import Query, Store, inbox_route
 from postroom.store.outcome import Dead, Outcome, Sent
-from postroom.store.workers import running_in
+from postroom.store.waits import running_in
 
 Verdicts = dict[int, Outcome | Unavailable]
 """By seq."""
@@ -75,7 +75,7 @@ class Reidentification:
         query = Query(route=self._route, states=(State.READY, State.WAITING))
         oldest = await store.find(query, limit=_PAGE)
         # A peer's scan may be under way.
-        is_under_way = any(entry.error == IDENTIFIED_AGAIN for entry in oldest)
+        is_under_way = any(entry.wait_reason == "identified_again" for entry in oldest)
         if is_under_way or any(await self._new_messages(oldest)):
             return True
         query = replace(query, states=(State.DEAD,))

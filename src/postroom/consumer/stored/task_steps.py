@@ -6,6 +6,7 @@ from datetime import datetime, timedelta
 from postroom.codecs.unique import DEBOUNCE
 from postroom.consumer.attempts.request import Attempt
 from postroom.consumer.attempts.shared import SharedParts
+from postroom.consumer.failure_hooks import CALL_EXPIRED
 from postroom.consumer.failures import warning
 from postroom.consumer.result import Unavailable
 from postroom.consumer.stored.debounces import DebouncedCalls
@@ -13,11 +14,9 @@ from postroom.consumer.stored.hung_handlers import HungHandlers
 from postroom.consumer.stored.outcomes import HANDLED, RowOutcomes
 from postroom.consumer.stored.read_ahead import ReadAhead, Row
 from postroom.consumer.stored.ticks import StaleTicks
-from postroom.consumer.task_rules import ERROR
 from postroom.message import Entry, made_at
 from postroom.relay.plan import EXPIRED, Plan
 from postroom.store.outcome import Outcome
-from postroom.store.reserved_rows import HAS_EXPIRED
 from postroom.store.tasks import TICK
 
 _MAX_CLOCK_SKEW = timedelta(minutes=1)
@@ -69,7 +68,7 @@ class TaskSteps:
 
     def needs_token(self, row: Row) -> bool:
         """The hooks of expired calls would use up the rate, and make newer calls expire too."""
-        return row.entry.message.headers.get(ERROR) != HAS_EXPIRED
+        return CALL_EXPIRED not in row.entry.message.headers
 
     async def run(self, row: Row, attempt: Attempt) -> Outcome | Unavailable:
         """Make the attempt, unless the row has expired, is skipped or must wait."""

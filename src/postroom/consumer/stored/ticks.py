@@ -20,7 +20,6 @@ from postroom.errors import StoreError, StoreUnavailable
 from postroom.message import SENSITIVE
 from postroom.schedule import Missed, Schedule, is_skipped
 from postroom.store.lane import Lane, Pause
-from postroom.store.reserved_rows import lacks_handler
 from postroom.store.tasks import is_replayed, skip_detail, tick_time
 
 _GRANTS = "its role needs select on postroom_schedule, and insert on postroom_audit"
@@ -176,7 +175,7 @@ class StaleTicks:
 def _unattempted_tick(row: Row) -> datetime | None:
     entry = row.entry
     # A worker without the task has left it to the others, and has not started it.
-    has_started = entry.error is not None and not lacks_handler(entry.error)
+    has_started = entry.error is not None and entry.wait_reason != "no_handler"
     if entry.attempts or has_started or is_replayed(entry.message):
         return None
     return tick_time(entry.message)

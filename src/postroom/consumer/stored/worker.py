@@ -57,8 +57,8 @@ from postroom.store import Store, inbox_route
 from postroom.store.failover import CommitsLostError, OtherServerError
 from postroom.store.lane import Lane, Load
 from postroom.store.outcome import Dead, Outcome, Retry, Settled
-from postroom.store.reserved_rows import LEASE_LOST, met_other_attempt
-from postroom.store.workers import INTERRUPTED, running_in
+from postroom.store.waits import running_in
+from postroom.store.workers import INTERRUPTED
 
 _EXPIRY_GRACE = timedelta(seconds=1)
 """How long after its expiry a message that was taken in time may start.
@@ -99,6 +99,7 @@ class InboxWorker(RouteWorker):
         self._attempts = parts.attempts
         self._running = parts.running
         self._active = parts.active
+        self._versions = parts.versions
         self._slots = parts.slots
         self._limiter: RateLimiter | None = None
         if isinstance(consumer.rate_limit, RateLimit):
@@ -499,9 +500,9 @@ class InboxWorker(RouteWorker):
         registration = self._consumer.handlers.find(message)
         is_call = registration is not None and not registration.transaction
         is_recovered = row.is_recovered and self._takeovers.may_have_started(row)
-        if row.entry.error and running_in(row.entry):
+        if running_in(row.entry):
             is_recovered = True  # its worker has stopped extending it
-        elif met_other_attempt(row.entry):  # perhaps under the lane's previous owner
+        elif row.entry.wait_reason in {"locked", "peer"}:  # perhaps under an earlier owner
             self._database.locks.note_locked(message.id)
         leased = None
         if is_call:
@@ -539,7 +540,7 @@ class InboxWorker(RouteWorker):
             return False
         if row.is_forgotten or not (row.handover or self.leases.is_current(row.lane)):
             return False
-        if isinstance(outcome, Retry) and outcome.error == LEASE_LOST:
+        if isinstance(outcome, Retry) and outcome.wait_reason == "lease_lost":
             return False
         return self._may_try_again(failed_at)
 
@@ -703,5 +704,7 @@ class InboxWorker(RouteWorker):
             self._outcomes.report_dead(row, outcome)
         elif isinstance(outcome, Retry):
             self.report_failure(row.entry, outcome)
+            if outcome.wait_reason == "version":
+                self._versions.on_stored(row.entry.message)
         else:
             self._identities.report_dropped(row.entry)

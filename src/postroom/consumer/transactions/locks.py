@@ -15,10 +15,10 @@ from postroom._internal.cache import BoundedCache
 from postroom._observers import Observers
 from postroom.consumer.concurrency import slot_count
 from postroom.consumer.options import ConsumerOptions
+from postroom.consumer.result import LOCK_ADVICE, LOCKED
 from postroom.consumer.transactions.executor import Interruptible, Transaction
 from postroom.errors import HandlerTimeout
 from postroom.message import Message
-from postroom.store.reserved_rows import LOCK_ADVICE, LOCKED
 
 _LOCK_TIMEOUT = 2.0
 _MIN_DELAY, _MAX_DELAY = 1.0, 10.0

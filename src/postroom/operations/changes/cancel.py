@@ -36,7 +36,7 @@ from postroom.operations.timeline.outcomes import ConsumerOutcome
 from postroom.route import task_name
 from postroom.store import Query, consumer_of, inbox_route
 from postroom.store.cancellations import read_cancellations
-from postroom.store.reserved_rows import CANCELLED_BY, all_workers, digest_of
+from postroom.store.reserved_rows import all_workers, digest_of
 from postroom.store.workers import Worker, fingerprint
 
 CancelOutcome = Literal[
@@ -180,7 +180,7 @@ class _Request:
         row = self.row = rows[0] if rows else None
         if row is None or row.state is not State.DEAD:
             return None
-        return "cancelled" if (row.error or "").startswith(CANCELLED_BY) else "failed"
+        return "cancelled" if row.wait_reason == "cancelled" else "failed"
 
     def _reported_outcome(self, workers: Sequence[Worker]) -> CancelOutcome | None:
         """Return a success in the heartbeats, or any outcome if no cancellation is kept."""

@@ -191,7 +191,7 @@ def replay_warnings(
 ) -> Iterator[Notice]:
     """Warn if a replay may repeat a handler's own commit, or break the order of a key."""
     yield from hook_warnings(refs)
-    if committed := [ref.id for ref in refs if ENDED_BY_HANDLER in ref.error]:
+    if committed := [ref.id for ref in refs if ref.wait_reason == "committed"]:
         message = (
             f"{ENDED_BY_HANDLER} for {counted(len(committed), 'message')} (first: "
             f"{committed[0][:100]}): a replay repeats what it has committed, so check its writes"

@@ -9,7 +9,6 @@ from postroom.consumer.failure_hooks import (
     call_id_of,
     hook_type_of,
     is_hook_type,
-    queued_hook_id,
 )
 from postroom.consumer.task_rules import ERROR
 from postroom.message import Entry, State
@@ -21,6 +20,7 @@ from postroom.operations.sources import Database, Sources
 from postroom.route import task_name, type_title
 from postroom.store import Query, Store, consumer_of
 from postroom.store.erasing import KeyRow
+from postroom.store.waits import queued_hook_id
 
 _UNSENT = tuple(state for state in State if state is not State.SENT)
 _PAGE = 200
@@ -204,7 +204,7 @@ async def queued_hook_ids(store: Store, rows: Sequence[KeyRow]) -> set[str]:
     ids = [row.id for row in rows if row.state is State.DEAD and consumer_of(row.route)]
     if not ids:
         return set()
-    hook_ids = [queued_hook_id(row.error) async for row in scan_rows(store, Query(ids=ids))]
+    hook_ids = [queued_hook_id(row) async for row in scan_rows(store, Query(ids=ids))]
     return set(filter(None, hook_ids))
 
 

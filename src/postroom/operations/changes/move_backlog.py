@@ -20,6 +20,7 @@ from postroom.broker import (
     with_defaults,
 )
 from postroom.checks.takeovers import covers
+from postroom.consumer.failures import letter_reason
 from postroom.consumer.receiving.delivery import stored_row
 from postroom.consumer.receiving.identifier import Identifier
 from postroom.consumer.receiving.identity import identity_error, message_to_store
@@ -109,7 +110,7 @@ class BacklogMove:
         identified = Identifier(self.plan.new.consumer).of_sample(sample)
         if self.plan.moving_type(identified.message) is None:
             identified = Identifier(side.consumer).of_sample(sample)
-        outcome = Dead(letter.reason, blocks=False)
+        outcome = Dead(letter.reason, blocks=False, wait_reason=letter_reason(letter.reason))
         return Kept(side.name, message_to_store(identified), outcome, letter.attempts)
 
     async def store_old(self, *, is_last: bool) -> None:

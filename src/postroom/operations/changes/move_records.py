@@ -14,9 +14,10 @@ from postroom.operations.changes.consumer_change import Progress, stored_pages
 from postroom.operations.changes.move_plan import FOREVER, NEVER, MovePlan
 from postroom.operations.changes.retire import scheduled_tasks
 from postroom.route import local_type
-from postroom.store import IDENTIFIED_AGAIN, inbox_route, periodic_route
+from postroom.store import inbox_route, periodic_route
 from postroom.store.cancellations import read_cancellations
-from postroom.store.reserved_rows import all_workers, lacks_handler
+from postroom.store.reserved_rows import all_workers
+from postroom.store.waits import IDENTIFIED_AGAIN, with_error
 from postroom.store.workers import fingerprint
 
 _IDS_PER_TRANSACTION = 2000
@@ -68,7 +69,7 @@ class RecordMove:
         message = message.with_headers({MOVED_FROM: self._old.name, **message.headers})
         row = replace(row, route=inbox_route(self._new.name), message=message)
         if _lacks_handler(row):
-            return replace(row, error=IDENTIFIED_AGAIN, due_at=row.created_at)
+            return replace(with_error(row, IDENTIFIED_AGAIN), due_at=row.created_at)
         return row
 
     async def _ignored_before(self, rows: Sequence[Entry]) -> dict[str, datetime]:
@@ -158,4 +159,4 @@ class RecordMove:
 
 
 def _lacks_handler(row: Entry) -> bool:
-    return row.state is State.WAITING and lacks_handler(row.error or "")
+    return row.state is State.WAITING and row.wait_reason == "no_handler"

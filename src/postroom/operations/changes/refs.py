@@ -7,10 +7,12 @@ from sys import intern
 from typing import Literal, NamedTuple
 
 from postroom._internal.clock import to_micros
-from postroom.consumer.failure_hooks import call_id_of, queued_hook_id
-from postroom.message import State, made_at
+from postroom.consumer.failure_hooks import call_id_of
+from postroom.consumer.failures import letter_reason
+from postroom.message import State, WaitReason, made_at
 from postroom.operations.changes.model import Action
 from postroom.operations.dead.sources import NEVER, DeadMessage, MessageSource, StoreSource
+from postroom.store.waits import queued_hook_id
 
 HookState = Literal["queued", "presumed", "dead", "unknown", "call_replayed", "call_gone"]
 """What became of a dead call's hook or, for the last two, of a dead hook's call."""
@@ -61,9 +63,10 @@ class MessageRef:
     """When it died or is due, in microseconds."""
     error: str
     """The first line."""
+    wait_reason: WaitReason | None = None
     expires_at: datetime | None = None
     hook_id: str | None = None
-    """Of a dead call: the hook that its error names."""
+    """Of a dead call: its hook."""
     call_id: str | None = None
     """Of a hook: its call."""
     hook_state: HookState | None = None
@@ -108,7 +111,8 @@ def make_ref(source: MessageSource, read: DeadMessage, index: int = 0) -> Messag
         time=None if time is None else to_micros(time),
         error=(read.error or "").partition("\n")[0],
         expires_at=message.expires_at,
-        hook_id=queued_hook_id(read.error),
+        wait_reason=entry.wait_reason if entry else letter_reason(read.error or ""),
+        hook_id=queued_hook_id(entry) if entry else None,
         call_id=call_id_of(message),
     )
 

@@ -24,7 +24,6 @@ from postroom.operations.selection import ALL
 from postroom.operations.sources import Sources
 from postroom.route import task_name
 from postroom.store import Query
-from postroom.store.reserved_rows import CANCELLED_BY
 
 STATES: Mapping[Action, Sequence[State]] = {
     "replay": (State.DEAD,),
@@ -84,10 +83,10 @@ async def select(
 
 
 def _not_cancelled(scan: MessageScan, refs: Sequence[MessageRef]) -> list[MessageRef]:
-    if ids := [ref.id for ref in refs if ref.error.startswith(CANCELLED_BY)]:
+    if ids := [ref.id for ref in refs if ref.wait_reason == "cancelled"]:
         text = f"left out {counted(len(ids), 'cancelled message')} (first: {ids[0][:100]})"
         scan.sources.warn("cancelled_skipped", f"{text}; to run one after all, replay it by its id")
-    return [ref for ref in refs if not ref.error.startswith(CANCELLED_BY)]
+    return [ref for ref in refs if ref.wait_reason != "cancelled"]
 
 
 async def _filtered_out(

@@ -16,7 +16,7 @@ from postroom.operations.passive import broker_not_read, can_browse
 from postroom.operations.selection import scan_rows
 from postroom.operations.sources import Sources
 from postroom.store import Query, Store, consumer_of, inbox_route
-from postroom.store.reserved_rows import waits_without_failure
+from postroom.store.waits import waits_without_failure
 
 _UNSENT = tuple(state for state in State if state is not State.SENT)
 _MAX_LOOKUPS = 1000

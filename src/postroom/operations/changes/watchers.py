@@ -11,7 +11,7 @@ from postroom.operations.changes.track import arrivals, unsent_rows
 from postroom.operations.dead.sources import BrokerSource, message_of_row
 from postroom.operations.selection import ALL, live_relays, scan_rows
 from postroom.store import Query, Store, consumer_of, inbox_route, pauses_by_route, route_title
-from postroom.store.reserved_rows import waits_for_version, waits_without_failure
+from postroom.store.waits import waits_without_failure
 
 
 @dataclass(frozen=True, slots=True)
@@ -73,7 +73,7 @@ class RowWatcher:
             query = Query(states=_UNFINISHED, route=self.route, key=key)
             async for row in scan_rows(self.store, query):
                 untried = row.state is not State.WAITING and not row.attempts
-                if untried or waits_for_version(row.error or ""):
+                if untried or row.wait_reason == "version":
                     waiting.append(make_ref(refs[0].source, message_of_row(row)))
         return waiting
 
@@ -90,7 +90,7 @@ def _outcome(row: Entry | None, *, blocked: bool) -> ReplayResult | None:
     error = row.error or ""
     if waits_without_failure(row):
         return None
-    if row.state is not State.DEAD and waits_for_version(error):
+    if row.state is not State.DEAD and row.wait_reason == "version":
         return ReplayResult("blocked", error)
     if row.state in {State.DEAD, State.WAITING} or row.attempts:
         return ReplayResult("failed", error)

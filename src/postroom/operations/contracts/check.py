@@ -211,7 +211,7 @@ class _ConsumerCheck:
                 verdict: Verdict = (
                     "no_handler" if isinstance(failure, UnknownType) else "undecodable"
                 )
-                self._add_failure(contract, message, verdict, text)
+                self._add_failure(contract, message, verdict, text, failure)
             fields.add(field)
         if not failed:
             self._add(decoded[0][0], "ok", None, len(decoded))
@@ -296,9 +296,14 @@ class _ConsumerCheck:
         return path, f"{reason}; example: {example}"
 
     def _add_failure(
-        self, contract: Contract, example: Message, verdict: Verdict, error: str
+        self,
+        contract: Contract,
+        example: Message,
+        verdict: Verdict,
+        error: str,
+        cause: BaseException | None = None,
     ) -> None:
-        if is_skipped(self._consumer, verdict, error):
+        if is_skipped(self._consumer, verdict, cause):
             self._add(example, "ignored", None)
             self._warn(
                 contract, "dropped", f"`errors` drops a message that it cannot read: {error}"

@@ -16,7 +16,6 @@ from postroom.operations.groups import queue_size
 from postroom.operations.selection import ALL
 from postroom.operations.status.model import PENDING
 from postroom.store import Pause, Query, Store, consumer_of, inbox_route, pauses_by_route
-from postroom.store.reserved_rows import AWAITS_HANDLER
 
 POLL_INTERVAL = 0.1
 """Seconds between two checks."""
@@ -153,7 +152,7 @@ async def _has_stored_work(consumer: Consumer) -> bool:
     waiting = await store.find(
         Query(states=(State.WAITING,), route=route, due_before=soon), limit=100
     )
-    if any(row.error == AWAITS_HANDLER or is_handed_over(row) for row in waiting):
+    if any(map(is_handed_over, waiting)):
         return True
     return await _has_work(store, route)
 

@@ -1,6 +1,5 @@
 """The health rules. Every interface shows what `find_problems` yields, and has no rule itself."""
 
-import re
 from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from dataclasses import replace
 from datetime import timedelta
@@ -49,9 +48,7 @@ from postroom.outboxes.member import ABANDONED
 from postroom.settings import HealthOptions
 from postroom.store import Pause, inbox_route, route_title
 from postroom.store.external import ReplicationStatus
-from postroom.store.reserved_rows import NO_HANDLER
 
-_NO_HANDLER = re.compile(rf"{NO_HANDLER}([^\s;]+)(?:;|$)")
 _ON_DEMAND = "if a scheduler starts the workers, set health.on_demand"
 _NO_HEARTBEAT = (
     "its last one did not stop cleanly or cannot write to the database; if it runs, see its /ready"
@@ -329,11 +326,11 @@ def _consumer_problems(
             finding = _because(ProblemCode.HANDLER_FAILING, about, "messages wait", error, route)
             retry = "retry", "--from", inbox.name, *option
             finding = replace(finding, fix=_FIX_CAUSE, command=retry)
-            if unhandled := _NO_HANDLER.match(error):
-                type_name = shell.quote(unhandled[1])
+            if unhandled := inbox.unhandled_types.get(error):
+                type_name = shell.quote(unhandled)
                 discard = "discard", "--from", inbox.name, "--type", type_name, *option
                 finding = replace(finding, fix=_unhandled_fix(inbox.name, sources), command=discard)
-                finding = _if_moved(finding, inbox.name, status, sources, unhandled[1])
+                finding = _if_moved(finding, inbox.name, status, sources, unhandled)
             yield finding
         if inbox.oldest_at and (age := now - inbox.oldest_at) > limits.max_queue_age:
             problem = f"the oldest stored message has waited for {span(age)}"

@@ -85,6 +85,8 @@ class ConsumerStatus:
     """Its processes, including those that have recently stopped or were lost."""
     started: int = 0
     """How many of its ready messages are among `attempts`."""
+    unhandled_types: Mapping[str, str] = field(default_factory=dict)
+    """By those of `errors` that stand for a missing handler: its message type."""
 
     @property
     def attempts(self) -> Sequence[RunningMessage]:

@@ -89,7 +89,7 @@ from postroom.store import (
     pauses_by_route,
     periodic_task_of,
 )
-from postroom.store.reserved_rows import lacks_handler, waits_without_failure
+from postroom.store.waits import waits_without_failure
 from postroom.store.workers import Worker
 
 _BROKER_TIMEOUT = 3.0
@@ -601,7 +601,7 @@ async def _route_status(
         # Waiting for an earlier version blocks nothing and resolves itself, so it is not a problem
         # yet. Nor is a first failure, which is what retries are for.
         rows = [row for row in rows if row.blocks]
-        rows = [row for row in rows if row.attempts != 1 or lacks_handler(row.error or "")]
+        rows = [row for row in rows if row.attempts != 1 or row.wait_reason == "no_handler"]
     blocked_keys = max(stats.blocked_by_route.get(route, 0) - len(running_keys), 0)
     due_since = stats.oldest_unsent_at if stats.due_since is None else stats.due_since
     return RouteStatus(
@@ -650,6 +650,12 @@ async def _consumer_status(
         route = replace(route, blocked_keys=max(route.blocked_keys, len(paused_keys)))
     processes = live_relays(stats.relays, route.name)
     heartbeats = [relay.seen_at for relay in stats.relays if route.name in relay.routes]
+    waiting = Query(states=(State.WAITING,), route=route.name)
+    unhandled_types = {
+        first_line(row.error): row.message.type
+        for row in (await store.find(waiting, limit=_SAMPLED) if route.errors else ())
+        if row.wait_reason == "no_handler" and row.message.type
+    }
     reason, seconds = stall
     values: dict[str, Any] = asdict(route) | {"name": name, "operator_pause": route.operator_pause}
     return ConsumerStatus(
@@ -662,4 +668,5 @@ async def _consumer_status(
         handled_ids=stats.inbox.get(name, 0),
         workers=workers,
         started=started,
+        unhandled_types=unhandled_types,
     )

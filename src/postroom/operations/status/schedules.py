@@ -26,7 +26,8 @@ from postroom.route import local_type
 from postroom.schedule import Schedule
 from postroom.store import Pause, Query, Store, inbox_route, periodic_route
 from postroom.store.tasks import ScheduleRecord, is_replayed, tick_time
-from postroom.store.workers import Worker, running_in
+from postroom.store.waits import running_in
+from postroom.store.workers import Worker
 
 _CAUSES = {
     "running": "because an earlier run has not ended",

@@ -15,7 +15,7 @@ from postroom.operations.timeline.interventions import Intervention, discard_at_
 from postroom.route import type_title
 from postroom.store import Failure, consumer_of, inbox_route, route_title
 from postroom.store.external import is_external
-from postroom.store.reserved_rows import waits_without_failure
+from postroom.store.waits import waits_without_failure
 
 _DONE: Mapping[str, str] = {
     "replay": "replayed",

@@ -6,7 +6,6 @@ from datetime import UTC, datetime
 from typing import Literal
 
 from postroom.app import Postroom
-from postroom.consumer.failure_hooks import queued_hook_id
 from postroom.desk.running_rows import is_handed_over
 from postroom.message import Entry, State
 from postroom.operations.notices import first_line, paused_by
@@ -16,13 +15,8 @@ from postroom.operations.selection import ALL, live_relays
 from postroom.operations.sources import Database
 from postroom.operations.timeline.evidence import Evidence
 from postroom.store import Query, RelayStatus, consumer_of, inbox_route
-from postroom.store.reserved_rows import (
-    CANCELLED_BY,
-    HAS_EXPIRED,
-    waits_for_version,
-    waits_without_failure,
-)
-from postroom.store.workers import Worker, fingerprint, running_in
+from postroom.store.waits import queued_hook_id, running_in, waits_without_failure
+from postroom.store.workers import Worker, fingerprint
 
 Action = Literal[
     "replay_dead", "retry_waiting", "release", "cancel", "run_relay", "run_consumer", "status"
@@ -227,15 +221,15 @@ def _own_wait(row: Entry, head: Entry | None) -> Wait:
             is_parked = row.blocks and row.message.key is not None
             parks = " and parked, so its key is blocked" if is_parked else ""
             advice = "fix the cause, then replay it"
-            if error.startswith(CANCELLED_BY):
+            if row.wait_reason == "cancelled":
                 advice = "replay it only if it should run after all"
-            if queued_hook_id(row.error):
+            if queued_hook_id(row):
                 advice = "check what its on_failure hook has done before you replay it"
             replay = _change("replay_dead", advice, row)
-            repairs = () if error == HAS_EXPIRED else (replay,)
+            repairs = () if row.wait_reason == "expired" else (replay,)
             text = f"it is dead{parks}: {error}"
             return Wait(code="dead", route=route, text=text, repairs=repairs)
-        case State.WAITING if waits_for_version(error):
+        case State.WAITING if row.wait_reason == "version":
             return Wait(code="version_gap", route=route, text=error, until=due)
         case State.WAITING:
             retry = _change("retry_waiting", "retry it now", row)

@@ -97,6 +97,7 @@ class MemoryBrowsing(MemoryWriter):
             routes=[row.route for row in rows],
             types=[row.message.type for row in rows],
             errors=[(row.error or "").partition("\n")[0] for row in rows],
+            wait_reasons=[row.wait_reason for row in rows],
         )
 
     async def blocked_heads(self, query: Query, *, limit: int) -> Sequence[Place]:

@@ -36,7 +36,8 @@ from postroom.store.outcome import Settled
 from postroom.store.reconciling import SentRow
 from postroom.store.reserved_rows import all_workers
 from postroom.store.tasks import ScheduleRecord, hooks_of, skip_detail
-from postroom.store.workers import HandOver, Worker, fingerprint, running_in
+from postroom.store.waits import running_in, with_error
+from postroom.store.workers import HandOver, Worker, fingerprint, handed_over
 from postroom.stores import worker_records
 from postroom.stores.actions import (
     RELEASE,
@@ -443,14 +444,13 @@ class MemoryStore(MemoryBrowsing):
                 headers = replayed(message.headers, was_handled=row.state is State.SENT)
                 message = message.with_headers(headers)
             again = replace(
-                row,
+                with_error(row, None),
                 message=message,
                 state=State.READY,
                 attempts=0,
                 blocks=False,
                 due_at=None,
                 settled_at=None,
-                error=None,
                 replayed=row.replayed or was_published,
             )
             if row.blocks or row.state is State.WAITING:
@@ -726,10 +726,9 @@ class MemoryStore(MemoryBrowsing):
             for row in rows:
                 entry = self._tables.handed_over(row)
                 if entry is not None:
+                    entry = with_error(entry, handed_over(row.worker, lease))
                     self._tables.change(
-                        replace(
-                            entry, state=State.WAITING, blocks=True, due_at=due_at, error=row.error
-                        )
+                        replace(entry, state=State.WAITING, blocks=True, due_at=due_at)
                     )
                     changed.add(entry.seq)
         return frozenset(changed)

@@ -10,11 +10,12 @@ from typing import assert_never
 from postroom._internal.clock import to_micros
 from postroom.errors import StoreUnavailable
 from postroom.message import Entry, Message, State
-from postroom.store import IDENTIFIED_AGAIN, AuditRecord, Failure, Pruned, Query, consumer_of
+from postroom.store import AuditRecord, Failure, Pruned, Query, consumer_of
 from postroom.store.failover import CommitsLostError, HandledOn, OtherServerError, ServerRecord
 from postroom.store.lane import Lane, Pause, lane_of
 from postroom.store.outcome import Dead, Outcome, Retry, Sent
 from postroom.store.tasks import ScheduleRecord
+from postroom.store.waits import IDENTIFIED_AGAIN, running_in, with_error
 from postroom.store.workers import HandOver
 from postroom.stores.actions import set_back
 from postroom.stores.balancing import LaneId
@@ -182,7 +183,8 @@ class Tables:
         if is_dead:
             row = replace(row, blocks=entry.blocks)
         else:
-            row = replace(row, state=State.WAITING, blocks=True, due_at=now, error=IDENTIFIED_AGAIN)
+            row = with_error(row, IDENTIFIED_AGAIN)
+            row = replace(row, state=State.WAITING, blocks=True, due_at=now)
         self.change(replace(row, message=message, lane=lane_of(message.key, message.id)))
         return True
 
@@ -208,7 +210,7 @@ class Tables:
         row = self.outbox.get(entry.seq)
         if row is None or row.message.id != entry.message.id:
             return None
-        if row.state is State.WAITING and row.error == handover.error:
+        if row.state is State.WAITING and running_in(row) == handover.worker:
             return row
         return None if handover.lane is None else self.ours(entry, self.owned([handover.lane]))
 
@@ -337,24 +339,24 @@ def applied(entry: Entry, outcome: Outcome, now: datetime) -> Entry:
     """Return the row with the outcome applied."""
     match outcome:
         case Sent():
-            return replace(entry, state=State.SENT, settled_at=now, error=None, replayed=False)
-        case Retry(delay=delay, error=error, blocks=blocks, attempted=attempted):
             return replace(
-                entry,
+                with_error(entry, None), state=State.SENT, settled_at=now, replayed=False
+            )
+        case Retry(delay=delay, blocks=blocks, attempted=attempted):
+            return replace(
+                with_error(entry, outcome),
                 state=State.WAITING,
                 attempts=entry.attempts + attempted,
                 blocks=blocks,
                 due_at=_earlier(now + delay, entry.message.expires_at),
-                error=error,
             )
-        case Dead(error=error, blocks=blocks, attempted=attempted):
+        case Dead(blocks=blocks, attempted=attempted):
             return replace(
-                entry,
+                with_error(entry, outcome),
                 state=State.DEAD,
                 attempts=entry.attempts + (1 if attempted else 0),
                 blocks=blocks,
                 settled_at=now,
-                error=error,
             )
         case _:
             assert_never(outcome)

@@ -37,7 +37,7 @@ select @status;
 entry.seq, entry.id, entry.route, entry.lane, entry.state, entry.blocks, entry.attempts,
 entry.version, entry.due_at, entry.deliver_at, entry.expires_at, entry.created_at,
 entry.settled_at, entry.[key], entry.type, entry.topic, entry.content_type, entry.error,
-entry.headers, entry.payload;
+entry.headers, entry.payload, entry.wait_reason, entry.wait_detail, entry.replayed;
 
 -- name: skip-locked
 -- READPAST needs READCOMMITTEDLOCK under row versioning. Never read ready rows with it, because a
@@ -200,12 +200,14 @@ where {one-message};
 declare @moment bigint = {now}, @kept varchar(9) = cast(:state as varchar(9));
 insert into postroom_outbox
     (id, route, lane, state, blocks, attempts, version, due_at, deliver_at, expires_at, created_at,
-     settled_at, [key], type, topic, content_type, error, headers, payload)
+     settled_at, [key], type, topic, content_type, error, headers, payload,
+     wait_reason, wait_detail)
 select
     :id, :route, :lane, @kept, :blocks, :attempts, :version,
     iif(:expires_at < @moment + :delay, :expires_at, @moment + :delay),
     :deliver_at, :expires_at, @moment,
-    iif(@kept = 'dead', @moment, null), :key, :type, :topic, :content_type, :error, :headers, :payload
+    iif(@kept = 'dead', @moment, null), :key, :type, :topic, :content_type, :error, :headers, :payload,
+     :wait_reason, :wait_detail
 where not exists (select 1 from postroom_outbox with ({seek-id}, readcommittedlock) where {one-row});
 
 -- name: early
@@ -422,18 +424,18 @@ from {chosen} where entry.state = 'ready';
 delete entry from {chosen-to-change};
 
 -- name: sent
-update entry set state = 'sent', settled_at = {now}, error = null from {chosen-to-change};
+update entry set state = 'sent', settled_at = {now}, {no-error}, replayed = null from {chosen-to-change};
 
 -- name: retry
 declare @due bigint = {now} + :delay;
 update postroom_outbox
-set state = 'waiting', blocks = :blocks, attempts = attempts + :attempts, error = :error,
+set state = 'waiting', blocks = :blocks, attempts = attempts + :attempts, {set-error},
     due_at = iif(expires_at < @due, expires_at, @due)
 where seq = :seq;
 
 -- name: dead
 update postroom_outbox
-set state = 'dead', blocks = :blocks, attempts = attempts + :attempts, error = :error,
+set state = 'dead', blocks = :blocks, attempts = attempts + :attempts, {set-error},
     settled_at = {now}
 where seq = :seq;
 
@@ -548,16 +550,12 @@ delete from postroom_start where {one-message};
 -- name: delete-mark
 delete from postroom_inbox where {one-message};
 
--- name: replay-mark-bytes
-cast({replay-mark} as varbinary(17));
-
 -- name: mark-replayed
-update entry set error = {replay-mark-bytes} from {chosen-to-change}
+update entry set replayed = 1 from {chosen-to-change}
 where substring(entry.route, 1, 6) <> cast('inbox:' as varbinary(6));
 
 -- name: replayed
-{made-ready}, attempts = 0, settled_at = null,
-error = case when substring(entry.error, 1, 17) = {replay-mark-bytes} then {replay-mark-bytes} end;
+{made-ready}, attempts = 0, settled_at = null, {no-error};
 
 -- name: replay-in-place
 update entry set {replayed} from {chosen-to-change};
@@ -773,7 +771,7 @@ select 1 where cast(databasepropertyex(db_name(), N'Updateability') as varchar(1
 -- name: reidentify
 update entry
 set id = :id, type = :type, [key] = :key, version = :version, headers = :headers, lane = :lane,
-    state = 'waiting', blocks = 1, due_at = {now}, error = :error
+    state = 'waiting', blocks = 1, due_at = {now}, {set-error}
 from postroom_outbox as entry with ({seek-seq}, rowlock)
 where seq = :seq and id = :old_id and lane = :old_lane and state in ('ready', 'waiting', 'held');
 
@@ -788,7 +786,8 @@ where seq = :seq and id = :old_id and lane = :old_lane and state = 'dead';
 update entry set {as-waiting} from {chosen-to-change};
 
 -- name: still-handed-over
-{has-row} and state = 'waiting' and error = :error;
+{has-row} and state = 'waiting' and wait_reason = cast('running' as varbinary(16))
+    and wait_detail = :worker;
 
 -- name: add-positions
 insert into postroom_position (seq, first_seq)
@@ -944,11 +943,13 @@ select top (:limit) {next-versions};
 -- name: copy-row
 insert into postroom_outbox
     (id, route, lane, state, blocks, attempts, version, due_at, deliver_at, expires_at, created_at,
-     settled_at, [key], type, topic, content_type, error, headers, payload)
+     settled_at, [key], type, topic, content_type, error, headers, payload,
+     wait_reason, wait_detail)
 values
     (:id, :route, :lane, cast(:state as varchar(9)), :blocks, :attempts, :version, :due_at,
      :deliver_at, :expires_at, :created_at, :settled_at, :key, :type, :topic, :content_type, :error,
-     :headers, :payload);
+     :headers, :payload,
+     :wait_reason, :wait_detail);
 
 -- name: given-ids
 (

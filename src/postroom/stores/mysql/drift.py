@@ -20,7 +20,8 @@ _COLUMN = re.compile(
     r"^    (?!primary |unique |key |check )`?(\w+)`? (\S+?),?(?: (.*))?$", re.MULTILINE
 )
 _KEY = re.compile(r"^    ((primary key|unique key|key) ?(\w*) \((.*)\))", re.MULTILINE)
-_ADDED_COLUMN = re.compile(r"alter table (\w+) add column (\w+ [\w()]+)")
+_ALTER = re.compile(r"'alter table (\w+) ([^']+)")
+_ADDED_COLUMN = re.compile(r"add column (\w+ [\w()]+)")
 _DISPLAY_WIDTH = re.compile(r"(?<=int)\(\d+\)")
 _NAMED = 10
 """The most tables of the application that a problem names."""
@@ -30,8 +31,8 @@ async def find_drift(tx: Transaction, migrations: Iterable[Migration]) -> list[P
     """Return what is missing or changed. Added columns and indexes are allowed."""
     sql = "\n".join(one.sql for one in migrations)
     expected = dict(_TABLE.findall(sql))
-    for name, column in _ADDED_COLUMN.findall(sql):
-        expected[name] += f"    {column}\n"
+    for name, changes in _ALTER.findall(sql):
+        expected[name] += "".join(f"    {column}\n" for column in _ADDED_COLUMN.findall(changes))
     tables = await tx.rows("catalog-tables")
     problems = list(_engines(tables, expected))
     for name, body in expected.items():

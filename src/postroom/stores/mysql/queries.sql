@@ -20,7 +20,7 @@ select {now};
 entry.seq, entry.id, entry.route, entry.lane, entry.state, entry.blocks, entry.attempts,
 entry.version, entry.due_at, entry.deliver_at, entry.expires_at, entry.created_at,
 nullif(entry.settled_at, 0) as settled_at, entry.key, entry.type, entry.topic, entry.content_type,
-entry.error, entry.headers, entry.payload;
+entry.error, entry.headers, entry.payload, entry.wait_reason, entry.wait_detail, entry.replayed;
 
 -- name: chosen
 -- MySQL refuses FOR UPDATE on a JSON table unless it is in a subquery.
@@ -198,12 +198,14 @@ select 1 from postroom_inbox force index (primary) where {one-message};
 -- name: keep
 insert into postroom_outbox
     (id, route, lane, state, blocks, attempts, version, due_at, deliver_at, expires_at, created_at,
-     settled_at, `key`, type, topic, content_type, error, headers, payload)
+     settled_at, `key`, type, topic, content_type, error, headers, payload,
+     wait_reason, wait_detail)
 values
     (unhex(:id), unhex(:route), :lane, unhex(:state), :blocks, :attempts, :version,
      if(:expires_at < {now} + :delay, :expires_at, {now} + :delay), :deliver_at, :expires_at,
      {now}, if(unhex(:state) = 'dead', {now}, 0), unhex(:key), unhex(:type),
-     unhex(:topic), unhex(:content_type), unhex(:error), unhex(:headers), unhex(:payload));
+     unhex(:topic), unhex(:content_type), unhex(:error), unhex(:headers), unhex(:payload),
+     unhex(:wait_reason), unhex(:wait_detail));
 
 -- name: early
 select id from postroom_outbox force index (by_key)
@@ -437,7 +439,7 @@ from {chosen} where entry.state = 'ready';
 delete entry from {chosen};
 
 -- name: sent
-update {chosen} set entry.state = 'sent', entry.settled_at = {now}, entry.error = null;
+update {chosen} set entry.state = 'sent', entry.settled_at = {now}, {no-error}, replayed = null;
 
 -- name: some-held
 select {now}, (select 1 from {in-state} = 'held' and route = :route limit 1);
@@ -455,18 +457,18 @@ delete entry from {named} where entry.seq = given.seq and entry.state = 'ready';
 -- name: sent-if-ready
 -- A joined UPDATE reads each row twice. This IN list is safe: it names whole primary keys, and even
 -- a scan of that index would pass uncommitted puts, by a semi-consistent read.
-update postroom_outbox force index (primary) set state = 'sent', settled_at = :now, error = null
+update postroom_outbox force index (primary) set state = 'sent', settled_at = :now, {no-error}, replayed = null
 where id in :ids and route = :route and seq in :seqs and state = 'ready';
 
 -- name: retry
 update postroom_outbox
-set state = 'waiting', blocks = :blocks, attempts = attempts + :attempts, error = :error,
+set state = 'waiting', blocks = :blocks, attempts = attempts + :attempts, {set-error},
     due_at = least(coalesce(expires_at, 9223372036854775807), {now} + :delay)
 where seq = :seq;
 
 -- name: dead
 update postroom_outbox
-set state = 'dead', blocks = :blocks, attempts = attempts + :attempts, error = :error,
+set state = 'dead', blocks = :blocks, attempts = attempts + :attempts, {set-error},
     settled_at = {now}
 where seq = :seq;
 
@@ -589,12 +591,10 @@ delete from postroom_start where consumer = :consumer and message_key = :message
 delete from postroom_inbox where consumer = :consumer and message_key = :message_key;
 
 -- name: mark-replayed
-update {chosen} set entry.error = {replay-mark} where left(entry.route, 6) <> 'inbox:';
+update {chosen} set entry.replayed = 1 where left(entry.route, 6) <> 'inbox:';
 
 -- name: replayed
-{made-ready}, entry.attempts = 0, entry.settled_at = 0,
-entry.error = case when left(entry.error, length({replay-mark})) = {replay-mark}
-    then {replay-mark} end;
+{made-ready}, entry.attempts = 0, entry.settled_at = 0, {no-error};
 
 -- name: replay-in-place
 update {chosen} set {replayed};
@@ -718,7 +718,7 @@ select consumer, handled_at from postroom_inbox where message_key = :message_key
 -- name: reidentify
 update postroom_outbox force index (by_seq)
 set id = :id, type = :type, `key` = :key, version = :version, headers = :headers, lane = :lane,
-    state = 'waiting', blocks = 1, due_at = {now}, error = :error
+    state = 'waiting', blocks = 1, due_at = {now}, {set-error}
 where seq = :seq and id = :old_id and lane = :old_lane and state in ('ready', 'waiting', 'held');
 
 -- name: reidentify-dead
@@ -731,7 +731,8 @@ where seq = :seq and id = :old_id and lane = :old_lane and state = 'dead';
 update postroom_outbox force index (by_seq) set {as-waiting} where seq in :seqs;
 
 -- name: still-handed-over
-{has-row} and state = 'waiting' and cast(error as binary) = unhex(:error);
+{has-row} and state = 'waiting' and wait_reason = 'running'
+    and cast(wait_detail as binary) = unhex(:worker);
 
 -- name: add-positions
 insert into postroom_position (seq, first_seq)

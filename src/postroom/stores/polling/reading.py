@@ -17,7 +17,7 @@ from postroom.stores.balancing import LaneId
 from postroom.stores.polling.transaction import Transaction
 from postroom.stores.rows import by_route, entry_of
 
-_ROUTE, _KEY, _BEHIND = 2, 13, 20
+_ROUTE, _KEY, _BEHIND = 2, 13, 23
 """Column indexes. The last is set if the row's key has a blocking row, which may be a later one."""
 _KEYS_AT_ONCE = 100
 _FEW_LANES = 4

@@ -13,7 +13,7 @@ from postroom.message import Entry, State
 from postroom.store.lane import Lane
 from postroom.store.outcome import Dead, Retry, Sent, Settled
 from postroom.stores.balancing import LaneId
-from postroom.stores.rows import by_route, marked_error, storable, text_of
+from postroom.stores.rows import by_route, error_columns, text_of
 from postroom.stores.sql import dialect
 from postroom.stores.sql.servers import require_commits
 
@@ -182,6 +182,6 @@ async def _fail(
         seq=entry.seq,
         blocks=int(outcome.blocks),
         attempts=int(outcome.attempted),
-        error=marked_error(entry, storable(outcome.error)),
+        **error_columns(outcome),
         **more,
     )

@@ -15,7 +15,6 @@ from typing import Any, ClassVar, cast
 
 from postroom._derived_ids import is_derived
 from postroom.message import CLAIMS
-from postroom.store.reserved_rows import worker_named_by
 from postroom.store.statement import Executor, Row
 from postroom.stores.polling.transaction import repeated
 from postroom.stores.rows import text_of
@@ -134,7 +133,7 @@ async def _mark(caller: Caller, row: Values) -> int:
 
 async def _keep(caller: Caller, row: Values) -> int:
     # A failed message waits for a transaction that is handling a duplicate.
-    has_failed = row["state"] != "ready" and not worker_named_by(text_of(row["error"]))
+    has_failed = row["state"] != "ready" and text_of(row["wait_reason"]) != "running"
     seen = "seen-after-waiting" if has_failed else "seen"
     if await caller.rows(caller.sql[seen], row):
         return 0

@@ -232,13 +232,14 @@ on conflict (consumer, message_key) do nothing;
 -- name: keep
 insert into postroom_outbox
     (id, route, lane, state, blocks, attempts, version, due_at, deliver_at, expires_at, created_at,
-     settled_at, key, type, topic, content_type, error, headers, payload)
+     settled_at, key, type, topic, content_type, error, wait_reason, wait_detail, headers, payload)
 select new.id, new.route, new.lane, new.state, new.blocks, new.attempts, new.version,
     case when new.expires_at < clock.now + new.delay then new.expires_at
         else clock.now + new.delay end,
     new.deliver_at, new.expires_at, clock.now,
     case when new.state = 'dead' then clock.now end,
-    new.key, new.type, new.topic, new.content_type, new.error, new.headers, new.payload
+    new.key, new.type, new.topic, new.content_type, new.error, new.wait_reason, new.wait_detail,
+    new.headers, new.payload
 from (select {now} + {wake} as now) as clock,
     unnest(
         cast(:consumer as text[]), cast(:message_key as bytea[]), cast(:id as text[]),
@@ -246,15 +247,16 @@ from (select {now} + {wake} as now) as clock,
         cast(:blocks as boolean[]), cast(:attempts as integer[]), cast(:version as bigint[]),
         cast(:delay as bigint[]), cast(:deliver_at as bigint[]), cast(:expires_at as bigint[]),
         cast(:key as text[]), cast(:type as text[]), cast(:topic as text[]),
-        cast(:content_type as text[]), cast(:error as text[]), cast(:headers as text[]),
-        cast(:payload as bytea[])
+        cast(:content_type as text[]), cast(:error as text[]), cast(:wait_reason as text[]),
+        cast(:wait_detail as text[]), cast(:headers as text[]), cast(:payload as bytea[])
     ) with ordinality as new
         (consumer, message_key, id, route, lane, state, blocks, attempts, version, delay,
-         deliver_at, expires_at, key, type, topic, content_type, error, headers, payload, place)
+         deliver_at, expires_at, key, type, topic, content_type, error, wait_reason, wait_detail,
+         headers, payload, place)
 -- A failed message waits for a transaction that handles a duplicate; a running one would wait
 -- for its own.
 where not postroom_seen(new.consumer, new.message_key,
-    new.state <> 'ready' and not starts_with(new.error, 'its handler is still running in '))
+    new.state <> 'ready' and new.wait_reason is distinct from 'running')
 order by new.place
 on conflict (id, route) do nothing;
 
@@ -578,7 +580,7 @@ with fence as materialized ({fence}),
 blocked as materialized ({blocked-among}),
 settled as (
 update postroom_outbox as entry
-set state = 'sent', settled_at = (select {now}), error = null
+set state = 'sent', settled_at = (select {now}), {no-error}, replayed = null
 where {ours} and {may-settle};
 
 -- name: return-settled
@@ -619,16 +621,19 @@ select array(select seq from settled), array(select key from blocked);
 with fence as materialized ({fence}),
 settled as (
 update postroom_outbox as entry
-set (state, blocks, attempts, error, due_at, settled_at) = (
+set (state, blocks, attempts, error, wait_reason, wait_detail, due_at, settled_at) = (
     select done.state, done.blocks, entry.attempts + done.attempts, done.error,
+        done.wait_reason, done.wait_detail,
         case when done.state = 'waiting' then least(entry.expires_at, clock.now + done.delay) end,
         case when done.state = 'dead' then clock.now end
     from (select {now} as now) as clock, (
-        select (cast(:states as text[]))[place] as state,
+        select (cast(:state as text[]))[place] as state,
             (cast(:blocks as boolean[]))[place] as blocks,
             (cast(:attempts as integer[]))[place] as attempts,
-            (cast(:errors as text[]))[place] as error,
-            (cast(:delays as bigint[]))[place] as delay
+            (cast(:error as text[]))[place] as error,
+            (cast(:wait_reason as text[]))[place] as wait_reason,
+            (cast(:wait_detail as text[]))[place] as wait_detail,
+            (cast(:delay as bigint[]))[place] as delay
         from (select array_position(cast(:seqs as bigint[]), entry.seq) as place) as found
     ) as done
 )
@@ -865,7 +870,7 @@ due as materialized (
 -- name: reidentify
 update postroom_outbox
 set id = :id, type = :type, key = :key, version = :version, headers = :headers, lane = :lane,
-    state = 'waiting', blocks = true, due_at = {now} + {wake}, error = :error
+    state = 'waiting', blocks = true, due_at = {now} + {wake}, {set-error}
 where seq = :seq and id = :old_id and lane = :old_lane and state in ('ready', 'waiting', 'held');
 
 -- name: set-headers
@@ -1119,7 +1124,7 @@ group by route || '';
 
 -- name: dead-columns
 select json_agg(seq), json_agg({dead-time}), json_agg(cast(route as text)), json_agg(type),
-    json_agg(coalesce(left(split_part(error, chr(10), 1), 1100), ''))
+    json_agg(coalesce(left(split_part(error, chr(10), 1), 1100), '')), json_agg(wait_reason)
 from {dead-in-range};
 
 -- name: first-parked
@@ -1135,7 +1140,8 @@ where {blocking} and {hash-of-blocker} = hashtextextended(entry.key, 0)
 false;
 
 -- name: still-handed-over
-{has-row} and state = 'waiting' and error = cast(:error as text);
+{has-row} and state = 'waiting' and wait_reason = 'running'
+    and wait_detail = cast(:worker as text);
 
 -- name: add-positions
 insert into postroom_position (seq, first_seq)
@@ -1242,14 +1248,14 @@ from unnest(
 ) as back (consumer, key_hash, version)
 where last.consumer = back.consumer and last.key_hash = back.key_hash;
 
--- name: error-after-replay
-case when state = 'sent' and not starts_with(route, 'inbox:') or starts_with(error, {replay-mark})
-    then {replay-mark} end;
+-- name: as-replayed
+{no-error},
+replayed = case when state = 'sent' and not starts_with(route, 'inbox:') then true else replayed end;
 
 -- name: replay-in-place
 with freed as (
     update postroom_outbox
-    set state = 'ready', blocks = false, attempts = 0, error = {error-after-replay},
+    set state = 'ready', blocks = false, attempts = 0, {as-replayed},
         settled_at = null, due_at = null
     where seq = any (cast(:seqs as bigint[])) and (state = 'dead' and blocks or state = 'waiting')
     returning route, lane, seq
@@ -1276,7 +1282,7 @@ placed as materialized (
 )
 update postroom_outbox as entry
 set seq = (select placed.place from placed where placed.seq = entry.seq), state = 'ready',
-    attempts = 0, error = {error-after-replay}, settled_at = null,
+    attempts = 0, {as-replayed}, settled_at = null,
     deliver_at = case when ({is-external}) is not true then deliver_at end
 where entry.seq = any (array(select seq from placed));
 

@@ -10,7 +10,7 @@ from postroom.stores.postgresql.low_water_marks import Candidate, Mark, Marks, S
 from postroom.stores.postgresql.transaction import Transaction
 from postroom.stores.rows import entry_of
 
-_LANE = 21
+_LANE = 24
 """The index of the column that describes a lane and the snapshot; NULL in the rows of entries."""
 _VERIFIED_AT_ONCE = 16
 """Lanes per statement, so that none times out on a bloated index."""

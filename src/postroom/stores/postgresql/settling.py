@@ -11,7 +11,7 @@ from postroom.store.lane import Lane
 from postroom.store.outcome import Dead, Retry, Sent, Settled
 from postroom.stores.postgresql.low_water_marks import Marks, known
 from postroom.stores.postgresql.transaction import Transaction
-from postroom.stores.rows import by_route, digest, marked_error, storable
+from postroom.stores.rows import by_route, columns_of, digest, error_columns
 from postroom.stores.sql.servers import require_commits
 
 CHUNK = 500
@@ -150,8 +150,9 @@ async def _settle(
     sent = [one.entry for one in settled if isinstance(one.outcome, Sent)]
     other = [one for one in settled if not isinstance(one.outcome, Sent)]
     rows: list[Any] = []
+    changes = [_change(one.outcome) for one in other if not isinstance(one.outcome, Sent)]
     if other:
-        values = _which([one.entry for one in other]) | _changes(other)
+        values = _which([one.entry for one in other]) | columns_of(changes)
         rows += await tx.rows("settle-other", **_fence(lanes), **values)
     if sent:
         rows.append(await _settle_sent(tx, lanes, sent, keep=keep, can_release=True))
@@ -180,19 +181,15 @@ async def _settle_sent(
     return seqs, blocked_keys
 
 
-def _changes(settled: Sequence[Settled]) -> dict[str, object]:
-    """Return the new column values of the rows that were not sent, as arrays."""
-    changes: list[tuple[str, bool, int, str, int | None]] = []
-    for one in settled:
-        match one.outcome:
-            case Retry(delay=delay, error=error, blocks=blocks, attempted=attempted):
-                text = marked_error(one.entry, storable(error))
-                changes.append(("waiting", blocks, int(attempted), text, span_micros(delay)))
-            case Dead(error=error, blocks=blocks, attempted=attempted):
-                text = marked_error(one.entry, storable(error))
-                changes.append(("dead", blocks, int(attempted), text, None))
-    names = ("states", "blocks", "attempts", "errors", "delays")
-    return {name: [change[place] for change in changes] for place, name in enumerate(names)}
+def _change(outcome: Retry | Dead) -> dict[str, object]:
+    """Return the new column values of a row that was not sent."""
+    return {
+        "state": "waiting" if isinstance(outcome, Retry) else "dead",
+        "blocks": outcome.blocks,
+        "attempts": int(outcome.attempted),
+        "delay": span_micros(outcome.delay) if isinstance(outcome, Retry) else None,
+        **error_columns(outcome),
+    }
 
 
 def _behind(passed: Iterable[Entry], keys: Collection[str]) -> list[Blocked]:

@@ -10,15 +10,8 @@ from postroom.message import Entry, State
 from postroom.store import InboxStatus, Query, RelayStatus, Stats, consumer_of
 from postroom.store.browsing import Participants
 from postroom.store.lane import LANES
-from postroom.store.reserved_rows import worker_named_by
 from postroom.stores.actions import Action, audit_detail, idle_interval
-from postroom.stores.rows import (
-    entry_of,
-    inbox_status,
-    micros,
-    replayed_column,
-    unmarked_error,
-)
+from postroom.stores.rows import entry_of, inbox_status, micros, replayed_column
 from postroom.stores.sql import positions
 from postroom.stores.sql.dialect import Dialect, Match, Transaction
 from postroom.stores.sql.leases import heartbeats
@@ -183,8 +176,8 @@ async def apply(
 async def _not_running(tx: Transaction, matches: list[Match]) -> list[Match]:
     """Leave out the rows that were handed over: ready again, they would run twice at once."""
     waiting = [row.seq for row in matches if row.state == State.WAITING and consumer_of(row.route)]
-    rows = await tx.rows("errors-among", seqs=waiting) if waiting else ()
-    running = {seq for seq, error in rows if worker_named_by(unmarked_error(error or ""))}
+    rows = await tx.rows("reasons-among", seqs=waiting) if waiting else ()
+    running = {seq for seq, reason in rows if reason == "running"}
     return [row for row in matches if row.seq not in running]
 
 

@@ -5,7 +5,7 @@ from collections.abc import Sequence
 from postroom.message import Entry
 from postroom.store import Addressed, Query
 from postroom.stores.actions import Cutoffs, audit_detail
-from postroom.stores.rows import REPLAY_MARK, micros, new_row
+from postroom.stores.rows import micros, new_row
 from postroom.stores.sql import admin, positions, retention
 from postroom.stores.sql.dialect import Transaction
 
@@ -29,7 +29,7 @@ async def restore(tx: Transaction, rows: Sequence[Entry], actor: str) -> int:
     absent = [row for row in rows if (row.route, row.message.id) not in present]
     for row in absent:
         values = new_row(Addressed(row.route, row.message), micros(row.created_at) or 0)
-        await tx.change("restore", error=REPLAY_MARK, **values)
+        await tx.change("restore", replayed=True, **values)
     if absent:
         keyed = [row for row in absent if row.message.key is not None]
         kept = await positions.keep(tx, {(row.route, row.message.id): row.seq for row in keyed})

@@ -8,7 +8,7 @@ from typing import Any
 from postroom.message import Entry, State
 from postroom.store import Query
 from postroom.store.browsing import DeadRows, Place
-from postroom.stores.rows import entry_of, text_of, unmarked_error
+from postroom.stores.rows import entry_of, text_of
 from postroom.stores.sql.admin import filtered
 from postroom.stores.sql.dialect import Transaction
 
@@ -25,7 +25,7 @@ async def dead_rows(tx: Transaction, first_seq: int, last_seq: int) -> DeadRows:
     else:
         rows = DeadRows(*zip(*await tx.rows("dead-rows", **values), strict=True))
         rows = rows._replace(errors=[one.partition("\n")[0] for one in rows.errors])
-    return rows._replace(errors=list(map(unmarked_error, rows.errors)))
+    return rows
 
 
 async def blocked_heads(tx: Transaction, query: Query, limit: int) -> list[Place]:

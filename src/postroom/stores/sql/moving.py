@@ -10,7 +10,7 @@ from postroom.message import Entry
 from postroom.store import Addressed, Kept, consumer_of, inbox_route
 from postroom.store.moving import InboxRow, VersionRow
 from postroom.store.reserved_rows import all_workers
-from postroom.stores.rows import digest, marked_error, micros, new_row, text_of
+from postroom.stores.rows import digest, error_columns, micros, new_row, text_of
 from postroom.stores.sql.dialect import Dialect, Transaction
 from postroom.stores.sql.reconciling import unmarked
 
@@ -201,5 +201,5 @@ def _columns(row: Entry) -> dict[str, object]:
         "attempts": row.attempts,
         "due_at": micros(row.due_at),
         "settled_at": micros(row.settled_at),
-        "error": None if row.error is None else marked_error(row, row.error),
+        **error_columns(row),
     }

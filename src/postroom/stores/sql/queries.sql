@@ -6,7 +6,7 @@
 entry.seq, entry.id, entry.route, entry.lane, entry.state, entry.blocks, entry.attempts,
 entry.version, entry.due_at, entry.deliver_at, entry.expires_at, entry.created_at,
 entry.settled_at, entry.key, entry.type, entry.topic, entry.content_type, entry.error,
-entry.headers, entry.payload;
+entry.headers, entry.payload, entry.wait_reason, entry.wait_detail, entry.replayed;
 
 -- name: find
 select {columns}, false as behind from postroom_outbox as entry;
@@ -220,19 +220,26 @@ delete from postroom_cancel where worker = :worker and fingerprint = :fingerprin
 delete from postroom_cancel where worker = :worker;
 
 -- name: row-owners
-select entry.seq, entry.id, entry.state, entry.error, lane.epoch, {now}
+select entry.seq, entry.id, entry.state, entry.wait_reason, entry.wait_detail, lane.epoch,
+    {now}
 from postroom_outbox as entry
 join postroom_lane as lane on lane.route = entry.route and lane.number = entry.lane
 where {where-seqs};
 
+-- name: set-error
+error = :error, wait_reason = :wait_reason, wait_detail = :wait_detail;
+
+-- name: no-error
+error = null, wait_reason = null, wait_detail = null;
+
 -- name: as-waiting
-state = 'waiting', blocks = :blocks, attempts = attempts + :attempts, error = :error,
+state = 'waiting', blocks = :blocks, attempts = attempts + :attempts, {set-error},
     due_at = :due_at;
 
 -- name: reidentify
 update postroom_outbox
 set id = :id, type = :type, key = :key, version = :version, headers = :headers, lane = :lane,
-    state = 'waiting', blocks = true, due_at = {now}, error = :error
+    state = 'waiting', blocks = true, due_at = {now}, {set-error}
 where seq = :seq and id = :old_id and lane = :old_lane and state in ('ready', 'waiting', 'held');
 
 -- name: reidentify-dead
@@ -253,13 +260,13 @@ update postroom_outbox set state = 'waiting' where seq = :seq and state = 'sched
 
 -- name: set-dead
 update postroom_outbox
-set state = 'dead', blocks = :blocks, attempts = attempts + :attempts, error = :error,
+set state = 'dead', blocks = :blocks, attempts = attempts + :attempts, {set-error},
     due_at = null, settled_at = {now}
 where seq = :seq;
 
 -- name: set-sent
 update postroom_outbox
-set state = 'sent', blocks = {not-blocking}, error = null, due_at = null, settled_at = {now}
+set state = 'sent', blocks = {not-blocking}, {no-error}, due_at = null, settled_at = {now}
 where seq = :seq;
 
 -- name: not-blocking
@@ -407,10 +414,10 @@ key;
 -- name: restore
 insert into postroom_outbox
     (id, route, lane, state, version, deliver_at, expires_at, created_at, {key-column}, type, topic,
-     content_type, error, headers, payload)
+     content_type, replayed, headers, payload)
 values
     (:id, :route, :lane, 'ready', :version, :deliver_at, :expires_at, :created_at, :key, :type,
-     :topic, :content_type, :error, :headers, :payload);
+     :topic, :content_type, :replayed, :headers, :payload);
 
 -- name: sent-rows
 -- Only the primary key must match, or each page would sort all sent rows.
@@ -435,8 +442,8 @@ and case when entry.state in ('scheduled', 'dead') then 0 else 1 end <> 0 {page}
 -- name: headers-among
 select entry.seq, entry.headers from postroom_outbox as entry where {where-seqs};
 
--- name: errors-among
-select entry.seq, entry.error from postroom_outbox as entry where {where-seqs};
+-- name: reasons-among
+select entry.seq, entry.wait_reason from postroom_outbox as entry where {where-seqs};
 
 -- name: set-headers
 update postroom_outbox set headers = :headers where seq = :seq;
@@ -536,8 +543,7 @@ select slot, count(*), sum(seq & 4095), sum(died & 1073741823) from (
 {by-state} where state = 'dead' and seq >= :first_seq and seq <= :last_seq;
 
 -- name: dead-rows
--- 1100 characters leave 1000 after the mark of a replayed row.
-select seq, {dead-time}, route, type, {start-of-error} from {dead-in-range};
+select seq, {dead-time}, route, type, {start-of-error}, wait_reason from {dead-in-range};
 
 -- name: start-of-error
 coalesce(substr(error, 1, 1100), '');
@@ -620,9 +626,6 @@ update postroom_audit set count = count + :count where number = :number;
 -- name: records
 select at, actor, action, detail, count from postroom_audit order by number desc limit :limit;
 
--- name: replay-mark
-'[postroom-replay]';
-
 -- name: highest-outbox
 select max(seq) from postroom_outbox {index-seq};
 
@@ -661,7 +664,7 @@ select entry.id, entry.type, entry.topic from postroom_outbox as entry where {wh
 
 -- name: reroute
 update postroom_outbox
-set route = :route, type = :type, topic = :topic, headers = :headers, error = :error
+set route = :route, type = :type, topic = :topic, headers = :headers, {set-error}
 where seq = :seq;
 
 -- name: delete-copy
@@ -674,10 +677,12 @@ delete from postroom_outbox where seq = :seq and route <> :route;
 -- name: copy-row
 insert into postroom_outbox
     (id, route, lane, state, blocks, attempts, version, due_at, deliver_at, expires_at, created_at,
-     settled_at, {key-column}, type, topic, content_type, error, headers, payload)
+     settled_at, {key-column}, type, topic, content_type, error, headers, payload,
+     wait_reason, wait_detail)
 values
     (:id, :route, :lane, :state, :blocks, :attempts, :version, :due_at, :deliver_at, :expires_at,
-     :created_at, {given-settled_at}, :key, :type, :topic, :content_type, :error, :headers, :payload);
+     :created_at, {given-settled_at}, :key, :type, :topic, :content_type, :error, :headers, :payload,
+     :wait_reason, :wait_detail);
 
 -- name: delete-inbox-row
 delete from postroom_inbox where consumer = :consumer and message_key = :message_key;

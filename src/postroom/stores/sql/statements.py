@@ -14,7 +14,7 @@ from postroom.store.statement import Scalar, Statement
 from postroom.store.workers import HandOver
 from postroom.stores.neutral import NeutralStore
 from postroom.stores.rows import digest as digest_of
-from postroom.stores.rows import marked_error, message_mark, micros, new_row, seen_key, storable
+from postroom.stores.rows import error_columns, message_mark, micros, new_row, seen_key
 
 Values = Mapping[str, Scalar]
 
@@ -142,8 +142,7 @@ class SqlWriter(NeutralStore):
     def still_handed_over(self, row: HandOver) -> Statement:
         """Return the statement that counts 1 if the row still waits for this worker."""
         entry = row.entry
-        error = marked_error(entry, row.error)
-        values = {"id": entry.message.id, "route": entry.route, "error": error}
+        values = {"id": entry.message.id, "route": entry.route, "worker": row.worker}
         return self._statement("still-handed-over", [values])
 
     def unblocked(self, consumer: str, key: str | None) -> Statement:
@@ -162,13 +161,13 @@ class SqlWriter(NeutralStore):
 
 def _kept_row(kept: Kept) -> Values:
     """Return the column values of a newly stored message's row."""
-    state, blocks, error, delay = "ready", False, None, None
+    state, blocks, delay = "ready", False, None
     match kept.outcome:
         case Retry():
-            state, blocks, error = "waiting", kept.outcome.blocks, kept.outcome.error
+            state, blocks = "waiting", kept.outcome.blocks
             delay = span_micros(kept.outcome.delay)
         case Dead():
-            state, blocks, error = "dead", kept.outcome.blocks, kept.outcome.error
+            state, blocks = "dead", kept.outcome.blocks
     return {
         **new_row(Addressed(inbox_route(kept.consumer), kept.message), 0),
         **message_mark(kept.consumer, kept.message.id),
@@ -176,6 +175,6 @@ def _kept_row(kept: Kept) -> Values:
         "state": state,
         "blocks": blocks,
         "attempts": kept.attempts,
-        "error": None if error is None else storable(error),
+        **error_columns(kept.outcome),
         "delay": delay,
     }

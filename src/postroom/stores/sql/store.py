@@ -13,7 +13,6 @@ from postroom.diagnostics import Problem
 from postroom.errors import SchemaMismatch, StoreError, StoreUnavailable
 from postroom.message import Entry, Message, State
 from postroom.store import (
-    IDENTIFIED_AGAIN,
     IDLE_INTERVALS,
     Activity,
     Addressed,
@@ -38,6 +37,7 @@ from postroom.store.reconciling import SentRow
 from postroom.store.reserved_rows import all_workers
 from postroom.store.statement import Row
 from postroom.store.tasks import ScheduleRecord, hooks_of, skip_detail
+from postroom.store.waits import IDENTIFIED_AGAIN
 from postroom.store.workers import HandOver, Worker
 from postroom.stores import worker_records
 from postroom.stores.actions import (
@@ -50,7 +50,7 @@ from postroom.stores.actions import (
     replay_of,
 )
 from postroom.stores.intervals import Intervals
-from postroom.stores.rows import digest, new_row, queued_row, record_of
+from postroom.stores.rows import digest, error_columns, new_row, queued_row, record_of
 from postroom.stores.sql import (
     admin,
     browsing,
@@ -644,7 +644,7 @@ class SqlStore(SqlWriter):
                 await tx.change_many("note-orphaned", lanes)
             if entry.state is State.DEAD:
                 return bool(await tx.change("reidentify-dead", blocks=entry.blocks, **values))
-            return bool(await tx.change("reidentify", error=IDENTIFIED_AGAIN, **values))
+            return bool(await tx.change("reidentify", **error_columns(IDENTIFIED_AGAIN), **values))
 
         return await self._dialect.write(write)
 
@@ -717,7 +717,7 @@ class SqlStore(SqlWriter):
 
     async def existing_seqs(self, seqs: Sequence[int]) -> Collection[int]:
         """Return those whose rows have not been deleted."""
-        return dict(await self._dialect.read(lambda tx: tx.rows("errors-among", seqs=seqs)))
+        return dict(await self._dialect.read(lambda tx: tx.rows("reasons-among", seqs=seqs)))
 
     async def hand_over(self, rows: Sequence[HandOver], *, lease: timedelta) -> frozenset[int]:
         """Make the rows wait for `lease` from now, blocking their keys; return their seqs."""

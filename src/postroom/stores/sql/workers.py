@@ -12,9 +12,9 @@ from typing import assert_never
 from postroom._internal.clock import nearest_moment, span_micros
 from postroom.message import State
 from postroom.store.outcome import Dead, Retry, Sent, Settled
-from postroom.store.workers import HandOver, Worker, fingerprint
+from postroom.store.workers import HandOver, Worker, fingerprint, handed_over
 from postroom.stores import worker_records
-from postroom.stores.rows import marked_error, micros, storable
+from postroom.stores.rows import error_columns, micros, storable
 from postroom.stores.sql.dialect import Transaction
 
 
@@ -63,12 +63,12 @@ async def hand_over(tx: Transaction, rows: Sequence[HandOver], lease: timedelta)
     """Make the rows wait for `lease` from now; return the seqs of those that were changed."""
     await _lock_lanes(tx, rows)
     ours, now = await _ours(tx, rows)
-    by_error: dict[str, list[int]] = defaultdict(list)
+    by_worker: dict[str, list[int]] = defaultdict(list)
     for row in ours:
-        by_error[marked_error(row.entry, row.error)].append(row.entry.seq)
+        by_worker[row.worker].append(row.entry.seq)
     due_at = now + span_micros(lease)
-    for error, seqs in by_error.items():
-        values = {"blocks": True, "attempts": 0, "error": error}
+    for worker, seqs in by_worker.items():
+        values = _failure(handed_over(worker, lease))
         await tx.change("set-waiting", seqs=seqs, due_at=due_at, **values)
     return frozenset(row.entry.seq for row in ours)
 
@@ -89,11 +89,9 @@ async def settle_handed_over(
             due_at = now + span_micros(outcome.delay)
             # Never in the past, where a sweep on PostgreSQL would find it late.
             due_at = max(min(due_at, micros(entry.message.expires_at) or due_at), now)
-            await tx.change(
-                "set-waiting", seqs=[entry.seq], due_at=due_at, **_failure(row, outcome)
-            )
+            await tx.change("set-waiting", seqs=[entry.seq], due_at=due_at, **_failure(outcome))
         case Dead():
-            await tx.change("set-dead", seq=entry.seq, **_failure(row, outcome))
+            await tx.change("set-dead", seq=entry.seq, **_failure(outcome))
         case _:
             assert_never(outcome)
     if "note-orphaned" in tx.sql:
@@ -101,11 +99,11 @@ async def settle_handed_over(
     return True
 
 
-def _failure(row: HandOver, outcome: Retry | Dead) -> dict[str, object]:
+def _failure(outcome: Retry | Dead) -> dict[str, object]:
     return {
         "blocks": outcome.blocks,
         "attempts": int(outcome.attempted),
-        "error": marked_error(row.entry, storable(outcome.error)),
+        **error_columns(outcome),
     }
 
 
@@ -120,9 +118,9 @@ async def _ours(tx: Transaction, rows: Sequence[HandOver]) -> tuple[list[HandOve
     by_seq = {row.entry.seq: row for row in rows}
     stored = await tx.rows("row-owners", seqs=sorted(by_seq)) if rows else ()
     ours = []
-    for seq, message_id, state, error, epoch, _ in stored:
+    for seq, message_id, state, reason, worker, epoch, _ in stored:
         row = by_seq[seq]
-        is_waiting = state == State.WAITING and error == marked_error(row.entry, row.error)
+        is_waiting = state == State.WAITING and (reason, worker) == ("running", row.worker)
         is_in_lane = state == State.READY and row.lane is not None and epoch == row.lane.epoch
         if message_id == row.entry.message.id and (is_waiting or is_in_lane):
             ours.append(row)

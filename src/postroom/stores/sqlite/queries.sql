@@ -95,12 +95,14 @@ on conflict (consumer, message_key) do nothing;
 -- name: keep
 insert into postroom_outbox
     (id, route, lane, state, blocks, attempts, version, due_at, deliver_at, expires_at, created_at,
-     settled_at, key, type, topic, content_type, error, headers, payload)
+     settled_at, key, type, topic, content_type, error, headers, payload,
+     wait_reason, wait_detail)
 select :id, :route, :lane, :state, :blocks, :attempts, :version,
     case when :expires_at < :now + :delay then :expires_at else :now + :delay end,
     :deliver_at, :expires_at, :now,
     case when :state = 'dead' then :now end,
-    :key, :type, :topic, :content_type, :error, :headers, :payload
+    :key, :type, :topic, :content_type, :error, :headers, :payload,
+     :wait_reason, :wait_detail
 where not exists (
     select 1 from postroom_inbox where consumer = :consumer and message_key = :message_key
 )
@@ -225,17 +227,17 @@ where entry.state = 'ready';
 delete from postroom_outbox where seq = :seq;
 
 -- name: sent
-update postroom_outbox set state = 'sent', settled_at = :now, error = null where seq = :seq;
+update postroom_outbox set state = 'sent', settled_at = :now, {no-error}, replayed = null where seq = :seq;
 
 -- name: retry
 update postroom_outbox
-set state = 'waiting', blocks = :blocks, attempts = attempts + :attempts, error = :error,
+set state = 'waiting', blocks = :blocks, attempts = attempts + :attempts, {set-error},
     due_at = case when expires_at < :now + :delay then expires_at else :now + :delay end
 where seq = :seq;
 
 -- name: dead
 update postroom_outbox
-set state = 'dead', blocks = :blocks, attempts = attempts + :attempts, error = :error,
+set state = 'dead', blocks = :blocks, attempts = attempts + :attempts, {set-error},
     settled_at = :now
 where seq = :seq;
 
@@ -411,7 +413,8 @@ select json_group_array(seq), json_group_array({dead-time}),
     json_group_array(cast(route as text)), json_group_array(cast(type as text)),
     json_group_array(coalesce(substr(
         cast(error as text), 1, min(coalesce(nullif(instr(error, char(10)), 0) - 1, 1100), 1100)
-    ), ''))
+    ), '')),
+    json_group_array(cast(wait_reason as text))
 from {dead-in-range};
 
 -- name: dead-places
@@ -424,7 +427,7 @@ where blocker.blocks = 1 and blocker.key is not null
     and blocker.route = entry.route and blocker.key = entry.key;
 
 -- name: still-handed-over
-{has-row} and state = 'waiting' and error = :error;
+{has-row} and state = 'waiting' and wait_reason = 'running' and wait_detail = :worker;
 
 -- name: add-positions
 insert into postroom_position (seq, first_seq)
@@ -474,19 +477,19 @@ where consumer = :consumer and key_hash = :key_hash;
 -- name: delete-mark
 delete from postroom_inbox where consumer = :consumer and message_key = :message_key;
 
--- name: error-after-replay
-case when state = 'sent' and substr(route, 1, 6) <> 'inbox:' or instr(error, {replay-mark}) = 1
-    then {replay-mark} end;
+-- name: as-replayed
+{no-error},
+replayed = case when state = 'sent' and substr(route, 1, 6) <> 'inbox:' then 1 else replayed end;
 
 -- name: replay-in-place
 update postroom_outbox
-set state = 'ready', blocks = 0, attempts = 0, error = {error-after-replay}, settled_at = null,
+set state = 'ready', blocks = 0, attempts = 0, {as-replayed}, settled_at = null,
     due_at = null
 where seq = :seq;
 
 -- name: replay-at-end
 update postroom_outbox
-set seq = :new_seq, state = 'ready', blocks = 0, attempts = 0, error = {error-after-replay},
+set seq = :new_seq, state = 'ready', blocks = 0, attempts = 0, {as-replayed},
     settled_at = null
 where seq = :seq;
 

@@ -15,7 +15,7 @@ _CAUSES = {
 async def read(database: PlainSql) -> list[dict[str, Value]]:
     """Return the pauses as rows of the new table."""
     rows: list[dict[str, Value]] = []
-    for since, owner in await database.select("lane", "epoch, owner", _is_pause(database)):
+    for since, owner in await database.select("lane", "epoch, owner", is_pause(database)):
         if owner:
             actor, _, rest = owner.partition("\n")
             reason, _, route = rest.partition("\n")
@@ -34,8 +34,9 @@ async def convert(database: PlainSql) -> None:
 
 async def delete_old_rows(database: PlainSql) -> None:
     """Delete the reserved lanes, also those of pauses that have ended."""
-    await database.delete("lane", _is_pause(database))
+    await database.delete("lane", is_pause(database))
 
 
-def _is_pause(database: PlainSql) -> str:
+def is_pause(database: PlainSql) -> str:
+    """Return the condition for the reserved lanes."""
     return f"route >= {database.literal(_PREFIX)} and route < {database.literal(_PREFIX + 'g')}"

@@ -72,6 +72,10 @@ class PlainSql:
         await self.delete(table, "1 = 1")
         await self.insert(table, rows)
 
+    async def update(self, table: str, assignments: str, where: str) -> None:
+        """Change rows."""
+        await self.run(f"update {self.table(table)} set {assignments} where {where}")
+
     async def delete(self, table: str, where: str) -> None:
         """Delete rows."""
         await self.run(f"delete from {self.table(table)} where {where}")

@@ -21,7 +21,7 @@ class ListingTests(StoreHooks):
         await stage.replay(Query())
 
         assert checksums == {row.seq // BLOCK: Checksum(1, row.seq % BLOCK, died_at % TIME_MODULUS)}
-        assert columns == [[row.seq], [died_at], ["default"], [row.message.type], ["first"]]
+        assert columns == [[row.seq], [died_at], ["default"], [row.message.type], ["first"], [None]]
         assert not await store.dead_checksums(times=False)
         assert await store.audit_version() != version
 

@@ -10,6 +10,7 @@ from postroom.store.erasing import Subject
 from postroom.store.lane import Lane
 from postroom.store.outcome import Settled
 from postroom.store.tasks import DeadWithHook
+from postroom.store.waits import running_in
 from postroom.store.workers import (
     FinishedAttempt,
     HandlerStats,
@@ -17,7 +18,6 @@ from postroom.store.workers import (
     RunningAttempt,
     Worker,
     fingerprint,
-    running_in,
 )
 from postroom.testing.conformance.stage import (
     LEASE,

@@ -14,6 +14,24 @@ alter table postroom_start drop constraint postroom_start_older;
 alter table postroom_unique add message_key binary(32) null;
 alter table postroom_unique add assigned_until bigint null;
 
+-- Why a row waits or is dead. Null by default, so that no row is rewritten and no put is slower.
+alter table postroom_outbox add wait_reason varbinary(16) null;
+alter table postroom_outbox add wait_detail varbinary(max) null;
+alter table postroom_outbox add replayed tinyint null;
+
+-- The ranges that a broker deleted unread, and those that an operator has dealt with.
+create table postroom_gap (
+    id varbinary(32) not null,
+    group_name varbinary(max) not null,
+    topic varbinary(max) not null,
+    log_name varbinary(max) not null,
+    first_position bigint not null,
+    end_position bigint not null,
+    is_certain tinyint not null,
+    is_cleared tinyint not null,
+    constraint postroom_gap_pk primary key (id)
+);
+
 -- The routes, consumers and periodic tasks that are paused.
 create table postroom_pause (
     route varbinary(900) not null,

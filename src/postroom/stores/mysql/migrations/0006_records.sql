@@ -44,8 +44,32 @@ set @step = (
 prepare step from @step;
 execute step;
 
+-- Why a row waits or is dead. Null by default, so that no row is rewritten and no put is slower.
+set @step = (
+    select if(count(*), 'do 0', 'alter table postroom_outbox add column wait_reason varchar(16),
+        add column wait_detail longtext, add column replayed tinyint')
+    from information_schema.columns
+    where table_schema = database() and table_name = 'postroom_outbox'
+        and column_name = 'wait_reason'
+);
+prepare step from @step;
+execute step;
+
 deallocate prepare step;
 set session lock_wait_timeout = @own_timeout;
+
+-- The ranges that a broker deleted unread, and those that an operator has dealt with.
+create table if not exists postroom_gap (
+    id varbinary(32) not null,
+    group_name longtext not null,
+    topic longtext not null,
+    log_name longtext not null,
+    first_position bigint not null,
+    end_position bigint not null,
+    is_certain tinyint not null,
+    is_cleared tinyint not null,
+    primary key (id)
+) engine = InnoDB charset = utf8mb4 collate = utf8mb4_bin row_format = dynamic;
 
 -- The routes, consumers and periodic tasks that are paused.
 create table if not exists postroom_pause (

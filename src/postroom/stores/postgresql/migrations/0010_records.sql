@@ -9,7 +9,7 @@ begin
             if own_timeout = '0' then
                 perform set_config('lock_timeout', '100ms', true);
             end if;
-            lock table postroom_unique, postroom_start, postroom_relay, postroom_audit;
+            lock table postroom_unique, postroom_start, postroom_outbox, postroom_relay, postroom_audit;
             exit;
         exception when lock_not_available then
             if tries_left = 0 then
@@ -37,6 +37,23 @@ alter table postroom_start alter schema_version drop default;
 -- `assigned_until` equals `expires_at`, so whoever takes the claim again makes the record void.
 alter table postroom_unique add column message_key bytea;
 alter table postroom_unique add column assigned_until bigint;
+
+-- Why a row waits or is dead. Null by default, so that no row is rewritten and no put is slower.
+alter table postroom_outbox add column wait_reason text collate "C";
+alter table postroom_outbox add column wait_detail text collate "C";
+alter table postroom_outbox add column replayed boolean;
+
+-- The ranges that a broker deleted unread, and those that an operator has dealt with.
+create table postroom_gap (
+    id text collate "C" primary key,
+    group_name text not null,
+    topic text not null,
+    log_name text not null,
+    first_position bigint not null,
+    end_position bigint not null,
+    is_certain boolean not null,
+    is_cleared boolean not null
+);
 
 -- The routes, consumers and periodic tasks that are paused.
 create table postroom_pause (
@@ -71,6 +88,7 @@ create table postroom_rate_limit (
 do $postroom$
 declare
     records regclass[] := array[
+        'postroom_gap',
         'postroom_pause', 'postroom_prune', 'postroom_retention', 'postroom_rate_limit'
     ];
     needed record;

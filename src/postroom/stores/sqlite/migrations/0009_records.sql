@@ -17,6 +17,23 @@ alter table postroom_unique add column message_key blob;
 alter table postroom_unique add column assigned_until integer;
 create index postroom_unique_message on postroom_unique (message_key) where message_key is not null;
 
+-- Why a row waits or is dead. Null by default, so that no row is rewritten and no put is slower.
+alter table postroom_outbox add column wait_reason text;
+alter table postroom_outbox add column wait_detail text;
+alter table postroom_outbox add column replayed integer;
+
+-- The ranges that a broker deleted unread, and those that an operator has dealt with.
+create table postroom_gap (
+    id text not null primary key,
+    group_name text not null,
+    topic text not null,
+    log_name text not null,
+    first_position integer not null,
+    end_position integer not null,
+    is_certain integer not null,
+    is_cleared integer not null
+) without rowid;
+
 -- The routes, consumers and periodic tasks that are paused.
 create table postroom_pause (
     route text not null primary key,
