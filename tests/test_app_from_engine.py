@@ -92,9 +92,21 @@ def test_arguments_override_the_settings(monkeypatch, tmp_path, caplog):
     assert "POSTROOM_STORE is ignored" in caplog.text
     assert os.listdir(tmp_path) == []  # noqa: PTH208
     assert Postroom.from_url("sqlite:///shop.db", broker=app.broker).broker is app.broker
+    monkeypatch.delenv("POSTROOM_BROKER")
     for wrap in (AmqpDsn, SecretStr):
         app = Postroom.from_url(PostgresDsn("postgres" + SERVER), broker=wrap("amqp" + SERVER))
         assert (app.settings.store, app.settings.broker) == ("postgresql" + SERVER, "amqp" + SERVER)
+
+
+def test_a_broker_argument_may_not_contradict_the_environment(monkeypatch):
+    monkeypatch.setenv("POSTROOM_BROKER", "amqp://shop:secret@production/")
+
+    with pytest.raises(SettingsError, match=r"POSTROOM_BROKER names .* leave out") as raised:
+        Postroom.from_url("sqlite:///shop.db", broker="amqp://localhost/")
+
+    assert "secret" not in str(raised.value)
+    for agreeing in ("amqp://other:login@production?heartbeat=5", "memory:"):
+        assert Postroom.from_url("sqlite:///shop.db", broker=agreeing).settings.broker == agreeing
 
 
 def test_a_consumer_takes_every_option_and_a_unique_name():

@@ -9,7 +9,7 @@ from datetime import timedelta
 from functools import cache
 from pathlib import Path
 from typing import Any, Literal, TypedDict
-from urllib.parse import quote, unquote
+from urllib.parse import parse_qsl, quote, unquote
 
 from postroom._internal.arguments import check_fields
 from postroom._internal.clock import check_span
@@ -52,6 +52,7 @@ __all__ = [
 FILE = "postroom.toml"
 """The default settings file."""
 PREFIX = "POSTROOM_"
+_LOCATION_OPTIONS = {"host", "port", "dbname", "database", "schema", "prefix"}
 APPLICATIONS_DATABASE = "the application's database"
 """The origin of a store that an engine or a URL in the code has set."""
 DEFAULT_OUTBOX = "default"
@@ -319,6 +320,15 @@ def with_arguments(settings: Settings, store: str, arguments: Mapping[str, Any])
         if isinstance(values.get(name), list | Routes):
             values[name] = tuple(values[name])
     return replace(settings, store=store, origins=origins, **values)
+
+
+def location_of(url: str) -> object:
+    """Return the part of a store's or broker's URL that says where its data is."""
+    address, _, query = url.strip().partition("://")[2].partition("?")
+    options = {pair for pair in parse_qsl(query) if pair[0] in _LOCATION_OPTIONS}
+    if url.startswith("sqlite"):
+        return Path(unquote(address[1:])).resolve(), options
+    return unquote(address.rpartition("@")[2]).rstrip("/"), options
 
 
 def url_text(url: Any) -> str:

@@ -165,3 +165,17 @@ def test_a_variable_that_names_another_database_is_refused(project, monkeypatch,
     assert refused.code == 2
     assert "unset POSTROOM_STORE" in refused.err
     assert cli("--app own_app:app init").code == 0
+
+
+def test_a_command_refuses_a_file_that_names_another_database(empty_shop):
+    source = 'from postroom import Postroom\napp = Postroom.from_url("sqlite:///kiosk.db")\n'
+    (empty_shop.path / "kiosk_app.py").write_text(source)
+    config = empty_shop.path / "postroom.toml"
+
+    config.write_text('store = "sqlite:///other.db"')
+    refused = empty_shop.cli("--app", "kiosk_app:app", "init")
+    config.write_text('store = "sqlite:///kiosk.db"')
+    agreeing = empty_shop.cli("--app", "kiosk_app:app", "init")
+
+    assert (refused.code, agreeing.code) == (2, 0)
+    assert "remove `store` from postroom.toml" in refused.err

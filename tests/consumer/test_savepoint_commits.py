@@ -132,6 +132,7 @@ async def test_a_put_of_the_context_follows_its_savepoint(local, immediately):
     def service(session, _order, context):
         context.put(Invoiced("ann", 1))
         session.commit()
+        session.add(Effect(number=2))
         context.put(Invoiced("ann", 2), Invoiced("ann", 3))
         session.rollback()
         context.put(Invoiced("ann", 4))

@@ -168,22 +168,25 @@ def test_a_loop_that_skips_duplicates_must_commit_its_puts(place, app):
     assert (place.orders(), place.keys()) == (["a", "b", "c"], ["a", "b", "c"])
 
 
-@pytest.mark.parametrize("commits_puts", [False, True])
-def test_the_same_loop_in_a_handler_gets_a_warning(local, caplog, commits_puts):
-    local.consumer("tasks", broker=None, savepoint_commits=True)
+@pytest.mark.parametrize("savepoint_commits", [False, True])
+def test_the_same_loop_in_a_handler_must_commit_its_puts(local, savepoint_commits):
+    local.consumer("tasks", broker=None, savepoint_commits=savepoint_commits)
 
     @local.task
-    def run_import(context):
+    def run_import(context, commits_puts: bool):
         import_orders(context.connection, context.put, commits_puts=commits_puts)
 
-    with Harness(local) as harness:
-        with local.begin() as session:
-            run_import.defer(session)
-        harness.drain()
-        keys = [event.order_id for event in harness.of(OrderPlaced)]
+    def work(*, commits_puts):
+        with Harness(local) as harness:
+            with local.begin() as session:
+                run_import.defer(session, commits_puts)
+            harness.drain()
+            return [event.order_id for event in harness.of(OrderPlaced)]
 
-    assert keys == (["a", "b", "c"] if commits_puts else ["a", "c"])
-    assert ("a message is not sent: the put at" in caplog.text) is not commits_puts
+    with pytest.raises(NoTransaction, match="the handler is rolled back"):
+        work(commits_puts=False)
+
+    assert work(commits_puts=True) == ["a", "b", "c"]
 
 
 def test_a_failed_inner_block_does_not_drop_the_outer_put_silently(simple, local):

@@ -15,6 +15,10 @@ import sqlmodel
 from fastapi import Depends, FastAPI, HTTPException
 from flask import Flask, abort
 from flask_sqlalchemy import SQLAlchemy
+from litestar import Litestar, post
+from litestar.di import NamedDependency, Provide
+from litestar.exceptions import NotFoundException
+from litestar.testing import TestClient as LitestarClient
 from sqlalchemy import event, insert, select, text, update
 from sqlalchemy.ext.asyncio import AsyncSession, async_scoped_session, async_sessionmaker
 from sqlalchemy.orm import Session, scoped_session, sessionmaker
@@ -373,6 +377,37 @@ def test_a_fastapi_dependency(engine, async_engine, expect, is_async, status):
 
     with expect(app) as lines:
         assert TestClient(api).post(f"/{is_async}").status_code == status != 200
+
+
+@pytest.mark.parametrize("is_async", [False, True])
+@pytest.mark.parametrize(("error", "status"), [(None, 500), (NotFoundException, 404)])
+def test_a_litestar_dependency(engine, async_engine, place, is_async, error, status):
+    app, raised = Postroom.from_engine(async_engine if is_async else engine), []
+
+    def sync_session():
+        with Session(engine) as session:
+            yield session
+
+    async def async_session():
+        async with AsyncSession(async_engine) as session:
+            yield session
+
+    @post("/", dependencies={"session": Provide(async_session if is_async else sync_session)})
+    async def place_order(session: NamedDependency[Any]) -> None:
+        await session.commit() if is_async else session.commit()
+        app.put(session, PLACED)
+        if error:
+            raise error
+
+    def note(exception, _scope):
+        raised.append(exception)
+
+    api = Litestar([place_order], after_exception=[note], logging_config=None)
+    with LitestarClient(api, raise_server_exceptions=False) as client:
+        assert client.post("/").status_code == status
+
+    assert [type(each) for each in raised] == [error or NoTransaction]
+    assert place.keys() == []
 
 
 def test_the_close_raises_once_and_leaves_a_usable_session(app, engine, place):

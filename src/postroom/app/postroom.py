@@ -19,6 +19,7 @@ from postroom import relay as relays
 from postroom._internal.arguments import check_arguments
 from postroom._internal.lazy import delaying_forks
 from postroom._internal.logs import get_logger
+from postroom._internal.redact import redacted
 from postroom._internal.tasks import in_background, unless_stopped
 from postroom.broker import Broker
 from postroom.codecs.encoding import PutOptions
@@ -40,7 +41,14 @@ from postroom.events import ConsumerPaused, Event, Observer, Stopping, Subscribe
 from postroom.message import Message
 from postroom.outbox import Outbox, QueuedMessages, SyncOutbox
 from postroom.route import Routes
-from postroom.settings import Settings, SettingsArguments, url_text, with_arguments
+from postroom.settings import (
+    PREFIX,
+    Settings,
+    SettingsArguments,
+    location_of,
+    url_text,
+    with_arguments,
+)
 from postroom.store import Store
 from postroom.tasks import DEFAULT_CONSUMER, DeclaresTasks
 
@@ -187,10 +195,8 @@ class Postroom(DeclaresTasks):
         else:
             url = driver_url(store) if isinstance(store, Store) else url_text(store)
         base = settings or Settings.load()
-        if settings is None and store is None and not base.store_is_implicit:
-            _log.warning(
-                "%s is ignored, because the application names its database", base.origins["store"]
-            )
+        if settings is None:
+            _check_overrides(base, url if store is None else None, options.get("broker"))
         # Settings hold only URLs, so driver instances are passed separately.
         broker = options.get("broker")
         if isinstance(broker, Broker):
@@ -262,8 +268,8 @@ class Postroom(DeclaresTasks):
           earlier work and puts.
         - A `rollback()` or `close()` after a put discards that put, but not the `commit()` before
           it. If the put directly followed that commit, the block raises NoTransaction at its end
-          and is rolled back; in a handler, the logger `postroom.outbox` only warns. A put that
-          follows another change belongs to that change, and is discarded with it.
+          and is rolled back, as a handler is. A put that follows another change belongs to that
+          change, and is discarded with it.
         - The block's own commit expires no objects, so what a service has refreshed stays readable.
         - The block raises if its transaction has ended early, as after a deadlock on MySQL, or if a
           scoped session was removed in it.
@@ -521,6 +527,23 @@ class Postroom(DeclaresTasks):
 _DEFAULT_BEGIN = Postroom.begin
 # A consumer with `begin=app.begin` gets the application's sessions, even if it is not added.
 scope_of.register(Postroom, lambda app: app._sessions_of_call)
+
+
+def _check_overrides(loaded: Settings, store: str | None, broker: object) -> None:
+    """Refuse a `broker` that contradicts the environment, and report a store that is ignored."""
+    # Only a command is refused for it: a test may pass its own engine.
+    if store and not loaded.store_is_implicit and location_of(loaded.store) != location_of(store):
+        origin = loaded.origins["store"]
+        _log.warning("%s is ignored, because the application names its database", origin)
+    variable = f"{PREFIX}BROKER"
+    if loaded.origins.get("broker") != variable or broker is None or isinstance(broker, Broker):
+        return
+    url = url_text(broker)
+    if not url.startswith("memory:") and location_of(url) != location_of(loaded.broker):
+        raise SettingsError(
+            f"{variable} names {redacted(loaded.broker)}, but the application passes "
+            f"broker={redacted(url)!r}: leave out that argument, or unset the variable"
+        )
 
 
 def require_unique_names(consumers: Iterable[Consumer]) -> None:

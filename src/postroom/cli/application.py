@@ -8,7 +8,6 @@ from contextlib import suppress
 from dataclasses import replace
 from pathlib import Path
 from typing import Any
-from urllib.parse import parse_qsl, unquote
 
 from postroom._internal.redact import redacted
 from postroom._internal.settings_reader import decoded, suggestion
@@ -24,10 +23,17 @@ from postroom.observe.logs import LogObserver
 from postroom.operations.members import AnyApp, AnyConsumer
 from postroom.outboxes import Outboxes
 from postroom.outboxes.discovery import Discoverer
-from postroom.settings import DEFAULT_OUTBOX, FILE, PREFIX, Settings, check_outbox_name
+from postroom.settings import (
+    APPLICATIONS_DATABASE,
+    DEFAULT_OUTBOX,
+    FILE,
+    PREFIX,
+    Settings,
+    check_outbox_name,
+    location_of,
+)
 
 _LISTED = 20
-_LOCATION_OPTIONS = {"host", "port", "dbname", "database", "schema", "prefix"}
 
 
 def named_application(option: str | None, config: Path | None) -> AnyApp | None:
@@ -67,27 +73,22 @@ def application_of(consumers: Sequence[AnyConsumer]) -> AnyApp | None:
 
 
 def command_settings(app: AnyApp) -> Settings:
-    """Return the application's settings; refuse if the environment names another database."""
+    """Return the application's settings; refuse if those of the command name another database."""
     settings = _settings_of(app)
     variables = [PREFIX + name for name in ("STORE", "CONFIG") if os.environ.get(PREFIX + name)]
-    named = Settings.load() if variables else settings
-    if not named.store_is_implicit and _location(named.store) != _location(settings.store):
+    # An application on an engine reads the file too, except for its `store`.
+    shares_file = settings.origins.get("store") == APPLICATIONS_DATABASE
+    named = Settings.load() if variables or shares_file else settings
+    if not named.store_is_implicit and location_of(named.store) != location_of(settings.store):
+        origin = variables[0] if variables else FILE
+        fix = f"unset {origin}" if variables else f"remove `store` from {origin}"
         raise InvalidUsage(
-            f"{variables[0]} names {redacted(named.store)}, but the application uses "
+            f"{origin} names {redacted(named.store)}, but the application uses "
             f"{redacted(settings.store)}",
-            fix=f"unset {variables[0]}; to use its database instead, leave out the application "
-            "or give it that URL",
+            fix=f"{fix}; to use its database instead, leave out the application or give it "
+            "that URL",
         )
     return settings
-
-
-def _location(url: str) -> object:
-    """Return the part of a store's URL that says where the tables are."""
-    address, _, query = url.strip().partition("://")[2].partition("?")
-    options = {pair for pair in parse_qsl(query) if pair[0] in _LOCATION_OPTIONS}
-    if url.startswith("sqlite"):
-        return Path(unquote(address[1:])).resolve(), options
-    return unquote(address.rpartition("@")[2]), options
 
 
 def _settings_of(app: AnyApp) -> Settings:

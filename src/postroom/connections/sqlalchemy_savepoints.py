@@ -118,7 +118,7 @@ class SessionCommits:
         ):
             raise SavepointNeededError
         if error is None and self._puts is not None and self._puts.discarded:
-            _log.warning("a message is not sent: %s", self._puts.describe_discarded())
+            raise NoTransaction(f"the handler is rolled back: {self._puts.describe_discarded()}")
 
     @asynccontextmanager
     async def during_block(self) -> AsyncIterator[None]:
