@@ -14,6 +14,7 @@ from postroom.drivers import open_store
 from postroom.integrations.django.operations import UpgradeTables
 from postroom.integrations.django.store_url import IN_MEMORY, store_url
 from postroom.stores.ddl import LATEST, table_names, tables_for
+from postroom.stores.sql.queries import VERSIONS
 from tests.connections.mysql import on_servers
 from tests.support import mysql
 from tests.support.django_site import MIGRATE, SQLITE, Site, on_mysql, on_server
@@ -199,6 +200,7 @@ def test_commands_in_a_tenants_schema_keep_the_shared_tables(tmp_path, postgresq
 
 
 def migrate_backwards(site):
+    site.settings["POSTROOM"] = {"broker": "sqlite:///broker.db"}
     assert "migrate` creates them" in site.manage("shell", "-c", PUT, code=1)
     assert "postroom_outbox" in site.manage("sqlmigrate", "postroom", "0001")
     assert "drop table" in site.manage("sqlmigrate", "postroom", "0001", "--backwards")
@@ -224,7 +226,8 @@ def test_migrate_upgrades_the_tables_of_an_older_release(tmp_path, postgresql):
 
         site.manage("migrate")
 
-        assert connection.execute("select count(*) from postroom_schema").fetchone() == (LATEST,)
+        applied = connection.execute("select count(*) from postroom_schema").fetchone()
+        assert applied == (VERSIONS[LATEST]["postgresql"],)
         assert connection.execute("select count(*) from postroom_outbox").fetchone() == (1,)
         valid = "select indisvalid from pg_index where indexrelid = %s::regclass"
         assert connection.execute(valid, ["postroom_outbox_sent_key"]).fetchone() == (True,)
@@ -248,7 +251,7 @@ def test_store_connects_as_django_does(tmp_path, postgresql):
     default = on_server(
         postgresql, options="-c search_path=app", assume_role=owner, sslmode="prefer"
     ) | {"USER": user, "PASSWORD": "p@ss/w:o?r#d %41 é"}
-    site = Site(tmp_path, default)
+    site = Site(tmp_path, default, POSTROOM={"broker": "sqlite:///broker.db"})
     with psycopg.connect(postgresql, autocommit=True) as admin:
         admin.execute(f"create role {owner}; create schema app authorization {owner}")
         login = f"login noinherit password '{default['PASSWORD']}'"

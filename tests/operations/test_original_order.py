@@ -10,6 +10,7 @@ import pytest
 
 from postroom.errors import InvalidOperation
 from postroom.operations import Selection
+from postroom.operations.history import POSITIONS_KEPT
 from postroom.operations.positions import OriginalOrder
 from tests.operations.system import ACTOR, recent
 from tests.support.reconciling import shop
@@ -82,15 +83,13 @@ async def test_an_earlier_replay_does_not_change_the_order(shop, command, step):
 @pytest.mark.parametrize("command", ["repair", "replay", "old_archive"])
 @pytest.mark.parametrize(("step", "effects"), [(1, IDS), (0, ["a2", "a3", "a1"])])
 async def test_an_unrecorded_order_is_estimated_with_a_warning(shop, command, step, effects):
-    sql(shop, "drop table if exists postroom_position")
-    for table in ("server", "unique", "schedule", "worker", "cancel", "debounce"):
-        sql(shop, f"drop table if exists postroom_{table}")
-    sql(shop, "drop index if exists postroom_outbox_due_order")
-    sql(shop, "delete from postroom_schema where version <= -4")
     await shop.lose(*IDS)
     set_put_times(shop, step)
     await replay_first(shop)
-    await shop.app.store.migrate()
+    # As releases up to 0.3.0 left a replay.
+    sql(shop, "delete from postroom_position")
+    unmarked = f"json_remove(detail, '$.{POSITIONS_KEPT}')"
+    sql(shop, f"update postroom_audit set detail = {unmarked} where action = 'replay'")  # noqa: S608
 
     assert await recover(shop, command) == (effects, True)
 

@@ -1,4 +1,4 @@
-"""`Operations.find` and `Operations.timeline`, also on stores without the optional protocols."""
+"""`Operations.find` and `Operations.timeline`."""
 
 from datetime import UTC, datetime, timedelta
 

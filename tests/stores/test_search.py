@@ -1,4 +1,4 @@
-"""Searches read few rows, and the migrations that they need are optional."""
+"""Searches read few rows."""
 
 import json
 import sqlite3

@@ -663,7 +663,7 @@ class _ConsumerRules:
             killed = any(kind in {"kill", "freeze"} for kind, _, _ in journal.faults)
             return (self._name, put.label) in killers or len(killers) > 1 or killed
         if "table of claims" in reason or "SchemaMismatch" in reason:
-            # That table is optional, so a missing grant fails only the handlers that need it.
+            # A missing grant on that table fails only the handlers that need it.
             return any(kind == "claim refused" for kind, _, _ in journal.faults)
         return self._behaviour(put) in {"fails", "fatal", "commits"}
 

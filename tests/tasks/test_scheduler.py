@@ -16,7 +16,6 @@ from postroom.cli.run_until import RunUntil
 from postroom.cli.views.status import status_document, tables
 from postroom.consumer.scheduler import Scheduler
 from postroom.drivers import open_store
-from postroom.errors import SchemaMismatch
 from postroom.events import Warned
 from postroom.operations import Operations
 from postroom.store.tasks import TICK
@@ -265,7 +264,7 @@ async def test_until_empty_runs_only_the_ticks_that_are_due_at_its_start(store, 
     assert hours == [13, 14]
 
 
-async def test_without_its_table_it_names_init_and_other_tasks_run(tmp_path, monkeypatch):
+async def test_while_its_table_fails_other_tasks_run(tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
     events, done = [], []
     app = Postroom.from_url("sqlite:///shop.db", observers=[events.append])
@@ -281,10 +280,8 @@ async def test_without_its_table_it_names_init_and_other_tasks_run(tmp_path, mon
         async with app.running_consumer(app.consumers[0]):
             await until(lambda: done and any(isinstance(event, Warned) for event in events))
         status = await Operations(app).status()
-        with pytest.raises(SchemaMismatch, match="postroom init"):
-            await app.store.schedules()
 
-    assert any("`postroom init`" in getattr(event, "problem", "") for event in events)
+    assert any("postroom_schedule" in getattr(event, "problem", "") for event in events)
     assert "its periodic tasks do not run" in status.problems[0]
 
 

@@ -14,7 +14,7 @@ from tests.integrations.scope.rule import OPTIONS, Scenario
 
 # ruff: noqa: PLC0415 - these imports need the settings
 BACKEND = "postroom.integrations.django.tasks.PostroomBackend"
-OPTIONAL_TABLES = ("postroom_schedule", "postroom_unique", "postroom_worker")
+TASK_TABLES = ("postroom_schedule", "postroom_unique", "postroom_worker")
 opened = set()
 
 
@@ -36,7 +36,7 @@ def start(database):
 
 
 def check(path):
-    for table in ("effect", "postroom_outbox", "postroom_inbox", *OPTIONAL_TABLES):
+    for table in ("effect", "postroom_outbox", "postroom_inbox", *TASK_TABLES):
         execute(f"delete from {table}")  # noqa: S608
     connection.close()
     opened.clear()

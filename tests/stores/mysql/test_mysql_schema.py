@@ -11,7 +11,7 @@ import pytest
 
 from postroom.errors import SchemaMismatch, StoreError
 from postroom.message import State
-from postroom.store import Kept, Query
+from postroom.store import Kept
 from postroom.stores.mysql import MysqlStore
 from postroom.testing.conformance.stage import SECOND, message
 from tests.stores.mysql.fixtures import SERVERS, script, stage_on, transaction
@@ -141,42 +141,3 @@ async def test_the_documented_grants_suffice(server, empty_tables):
         async with stage_on(service) as stage:
             with pytest.raises(StoreError, match=r"postroom_relay.*\(1142\): grant the privileges"):
                 await stage.store.leave("relay-1")
-
-
-@pytest.mark.soak
-@pytest.mark.parametrize("revoked", ["delete", "update, delete"])
-async def test_a_prune_skips_claims_that_the_account_may_not_delete(url, revoked):
-    async with stage_on(url) as stage:
-        await stage.store.migrate()
-    with account(url, "producer") as producer, account(url, "service") as service:
-        user = f"{urlsplit(service).username}@'127.0.0.1'"
-        script(url, f"revoke {revoked} on postroom_unique from {user}")
-        async with stage_on(service) as stage:
-            async with transaction(producer) as run:
-                assert await run(stage.store.claim(bytes(32), SECOND)) == 1
-            await stage.put(message("a"))
-            await stage.send_all(await stage.lease())
-            stage.clock.advance(SECOND)
-
-            counts = await stage.store.prune(
-                sent_before=stage.clock.now(), inbox_before=None, limit=9, actor="", dry_run=False
-            )
-
-    assert counts == (1, 0)
-
-
-@pytest.mark.soak
-async def test_an_older_account_starts_and_replays_without_the_table_of_positions(url, caplog):
-    async with stage_on(url) as stage:
-        await stage.store.migrate()
-    with account(url, "service") as service:
-        user = f"{urlsplit(service).username}@'127.0.0.1'"
-        script(url, f"revoke insert, delete on postroom_position from {user}")
-        script(url, "delete from postroom_schema where version < 0")
-        async with stage_on(service) as stage:
-            assert await stage.store.migrate() == []
-            await stage.put(message("a", "k"))
-            await stage.send_all(await stage.lease())
-            assert await stage.replay(Query(states=[State.SENT])) == 1
-
-    assert "optional migrations were skipped" in caplog.text

@@ -172,7 +172,7 @@ class ConsumerDatabase:
         if name is None:
             return False
         if name in CLAIM_STATEMENTS and not caused_by_server(error):
-            return False  # its table is optional, so a missing grant fails only that handler
+            return False  # only unique puts need its grants, so it fails only that handler
         self._failed[name] = time.monotonic()
         return True
 
