@@ -481,6 +481,10 @@ class BaseBroker(_Required):
     A method that is not async does no I/O. The others raise BrokerUnavailable.
     """
 
+    place: str = ""
+    """The broker's servers or file, without credentials."""
+    namespace: str = ""
+    """What separates this client's groups from others on those servers, such as a virtual host."""
     process_identity: str | None = None
     """The name of a set option whose value no two consuming processes may share."""
     unchecked_gaps: Mapping[tuple[str, str], str] = {}

@@ -170,7 +170,7 @@ def test_a_key_from_put_that_arrives_on_two_default_topics_is_reported(keys, top
     seen = []
     consumer = keyed_consumer(keys=(None, None), topics=topics)
     checks = SubscriptionChecks(
-        consumer, open_broker("kafka://127.0.0.1"), Observers([seen.append])
+        consumer, open_broker("kafka://127.0.0.1"), Observers([seen.append]), None
     )
 
     for name, key in zip("aba", keys, strict=True):

@@ -65,6 +65,26 @@ async def test_an_interrupted_move_is_finished_and_not_undone(database):
 
 
 @each_recording
+async def test_the_records_tell_who_has_which_type(database):
+    records = {record.name: record for record in await database.store.consumers()}
+    now = await database.store.now()
+
+    takers = {
+        kind: [name for name, record in records.items() if record.subscribed_to(kind, now)]
+        for kind in ("placed", "paid", "signed-up", "asked")
+    }
+
+    assert takers == {
+        "placed": ["orders"],
+        "paid": ["billing"],
+        "signed-up": [],
+        "asked": ["tickets"],
+    }
+    assert [name for name, record in records.items() if record.retired_at] == ["mailer"]
+    assert {record.location for record in records.values()} == {None}
+
+
+@each_recording
 async def test_a_retired_consumer_is_still_known(database):
     operations = Shop(database, NEW_CODE).operations
 

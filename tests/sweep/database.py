@@ -40,6 +40,7 @@ _READS = {
     "server",
     "schedules",
     "workers",
+    "consumers",
     "new_rows",
     "pending_work",
     "pruned",

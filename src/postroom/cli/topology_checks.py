@@ -3,6 +3,7 @@
 import asyncio
 from collections.abc import Collection, Mapping, Sequence
 from contextlib import AsyncExitStack, suppress
+from functools import partial
 
 from postroom.broker import APPLY, Broker, HasDeadLetters, HasTopology, Move
 from postroom.checks.routes import unsent_rows
@@ -10,6 +11,7 @@ from postroom.checks.takeovers import takeover_warnings
 from postroom.cli.exit_codes import InvalidUsage
 from postroom.cli.output import eprint
 from postroom.consumer import Consumer
+from postroom.consumer.records import declared_record, with_bindings
 from postroom.drivers import file_of, store_of
 from postroom.errors import PostroomError, SchemaMismatch
 from postroom.message import Entry, State
@@ -123,6 +125,27 @@ async def warn_of_takeovers(consumers: Sequence[Consumer], application: Sequence
                         usable.append(store)
                 for finding in await takeover_warnings(usable, consumers, application):
                     eprint(f"warning: {finding.sentence()}", "yellow")
+
+
+async def record_bindings(consumer: Consumer, broker: Broker) -> None:
+    """Record what the consumer's group now receives; its first worker does that otherwise."""
+    if consumer.source.other_than("exchanges"):
+        return  # others bind it, or it has no position before its first worker
+    update = partial(with_bindings, declared_record(consumer, broker))
+    store = consumer.store
+    if store.path is not None and not store.path.exists():
+        return
+    try:
+        async with asyncio.timeout(_STORE_SECONDS):
+            await store.open()
+            await store.change_consumer(consumer.name, update)
+    except SchemaMismatch:
+        pass  # a deployment may create the topology before the tables
+    except (PostroomError, TimeoutError) as error:
+        reason = error.reason if isinstance(error, PostroomError) else "it did not answer"
+        eprint(f"note: the database of {consumer.name} has not recorded its topics: {reason}")
+    finally:
+        await store.close()
 
 
 async def _unhandled_topics(store: Store, consumer: str) -> set[str]:

@@ -59,7 +59,8 @@ _POOLER_FIX = (
 class Heartbeat:
     """The heartbeat of one running consumer."""
 
-    def __init__(self, parts: SharedParts, store: Store) -> None:
+    def __init__(self, parts: SharedParts, store: Store, subscriptions: Sequence[str]) -> None:
+        self._subscriptions = subscriptions
         self._options = parts.options
         self._name = parts.name
         self._store = store
@@ -293,6 +294,7 @@ class Heartbeat:
             effects=self._skips.effects,
             last_effect_at=moment(last_effect_at) if math.isfinite(last_effect_at) else None,
             history=[history.shifted(self._clock_offset) for history in self._history],
+            subscriptions=self._subscriptions,
             pausing=[pausing.describe(message_id, moment) for message_id in pausing_ids],
             delays_starts=options.rate_limit is not None or options.mode == "broker",
         )

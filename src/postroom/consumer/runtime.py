@@ -1,11 +1,11 @@
 """`Runtime`: the parts of a running consumer, from its start to its stop."""
 
 import asyncio
-from contextlib import nullcontext
+from contextlib import nullcontext, suppress
 from dataclasses import replace
 
 from postroom import events
-from postroom._internal.tasks import cancel_until_done, task_group
+from postroom._internal.tasks import cancel_until_done, task_group, unless_stopped
 from postroom._long_attempts import running_handlers
 from postroom.broker import Delivery, Subscriber, with_defaults
 from postroom.consumer.attempts.admission import Admission
@@ -17,14 +17,17 @@ from postroom.consumer.lifespans import within_lifespans
 from postroom.consumer.options import ConsumerOptions
 from postroom.consumer.receiving.ack import Acknowledger
 from postroom.consumer.receiving.catch_up import CatchUp
+from postroom.consumer.receiving.checks import SubscriptionChecks
 from postroom.consumer.receiving.delivery import DeliveryProcessor
 from postroom.consumer.receiving.gap_recorder import GapRecorder
 from postroom.consumer.receiving.identifier import Identifier
 from postroom.consumer.receiving.subscription import Subscription
+from postroom.consumer.records import Recorder
 from postroom.consumer.result import Result
 from postroom.consumer.scheduler import Scheduler
 from postroom.consumer.stored.messages import StoredMessages, wait_for_stored_messages
 from postroom.consumer.stored.reidentification import Reidentification
+from postroom.errors import StoreError
 
 _STOP_TIMEOUT = 3.0
 """Seconds that a cancelled consumer has to finish a stop that was already under way."""
@@ -98,16 +101,21 @@ class Runtime:
         running_handlers.set(self._parts.running.handlers)
         emit(events.ConsumerStarted(consumer=options.name, topics=options.topics))
         ended_by: str | None = None
-        heartbeat = Heartbeat(self._parts, options.store)
+        recorder = Recorder(options, broker)
+        heartbeat = Heartbeat(self._parts, options.store, recorder.fingerprints)
         # Outside the task group, because handlers outlast it.
         supervising = asyncio.create_task(self._supervise(heartbeat))
         try:
+            if broker is None:  # before a handler on SQLite can keep the store busy
+                with suppress(StoreError):  # `recorder.run` tries again
+                    await unless_stopped(recorder.start(), self._stop)
             async with task_group() as group:
                 group.create_task(self._run_stored_messages())
+                recording = group.create_task(recorder.run())
                 if broker is None:
                     emit(events.Subscribed(consumer=options.name))
                 else:
-                    group.create_task(self._run_subscription(broker))
+                    group.create_task(self._run_subscription(broker, recorder))
                 watching = group.create_task(self._watch_database(subscribes=broker is not None))
                 following = group.create_task(self._database.fence.run())
                 scheduling = group.create_task(self._run_scheduler())
@@ -117,7 +125,7 @@ class Runtime:
                     with self._catch_up.receiving() if broker is None else nullcontext():
                         await self._stop.wait()
                 finally:
-                    for task in (watching, following, scheduling, checking):
+                    for task in (watching, following, scheduling, checking, recording):
                         cancel_until_done(task)
                     # Also on cancellation (Ctrl-C), before the task group waits for its tasks.
                     self._database.stopping = True
@@ -172,10 +180,13 @@ class Runtime:
                     return
         await StoredMessages(self._parts, self._catch_up, self._reidentification).run(self._stop)
 
-    async def _run_subscription(self, broker: Subscriber) -> None:
-        recorder = GapRecorder(self._options, self._parts.observers)
-        with_defaults(broker).report_gaps(self._options.group, recorder.record)
+    async def _run_subscription(self, broker: Subscriber, recorder: Recorder) -> None:
+        gaps = GapRecorder(self._options, self._parts.observers)
+        with_defaults(broker).report_gaps(self._options.group, gaps.record)
         subscription = Subscription(
             self._parts, self._processor, self._identify, acks=self._acks, catch_up=self._catch_up
         )
-        await subscription.run(broker, self._stop, self._reidentification.before_subscribing)
+        checks = SubscriptionChecks(self._options, broker, self._parts.observers, recorder)
+        await subscription.run(
+            broker, checks, self._stop, self._reidentification.before_subscribing
+        )

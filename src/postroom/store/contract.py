@@ -7,7 +7,7 @@ returns a neutral answer or raises the refusal; `stores/neutral.py` has those.
 from __future__ import annotations  # so that `inspect.signature` needs no name for type checkers
 
 from collections import Counter
-from collections.abc import Collection, Mapping, MutableMapping, Sequence
+from collections.abc import Callable, Collection, Mapping, MutableMapping, Sequence
 from datetime import datetime, timedelta
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Protocol, runtime_checkable
@@ -36,6 +36,7 @@ from postroom.store.values import (
 if TYPE_CHECKING:  # `import postroom` does not load the records of workers and operators
     from postroom.diagnostics import Problem
     from postroom.store.browsing import Checksum, DeadRows, Participants, Place
+    from postroom.store.consumers import ConsumerRecord
     from postroom.store.debouncing import QueuedRow
     from postroom.store.erasing import KeyRow, Subject, Trace
     from postroom.store.failover import ServerRecord
@@ -641,6 +642,21 @@ class Consuming(Protocol):
 
         Returns False, and changes nothing, unless the stored record has the previous revision. A
         record with revision 1 must be new.
+        """
+        ...
+
+    # Consumers
+
+    async def consumers(self, name: str | None = None) -> Sequence[ConsumerRecord]:
+        """Return the records of all consumers by name, or only that of the named one."""
+        ...
+
+    async def change_consumer(
+        self, name: str, update: Callable[[ConsumerRecord, datetime], ConsumerRecord]
+    ) -> None:
+        """Replace the consumer's record; concurrent changes take turns.
+
+        `update` gets the stored record, or an empty one, and the store's time. It may run again.
         """
         ...
 

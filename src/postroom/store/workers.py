@@ -192,6 +192,8 @@ class Worker:
     last_effect_at: datetime | None = None
     history: Sequence[TypeHistory] = ()
     """That of the ended workers that it has deleted."""
+    subscriptions: Sequence[str] = ()
+    """The fingerprints of its group and of its subscriptions; see `store/consumers.py`."""
     pausing: Sequence[PausingMessage] = ()
     delays_starts: bool = True
     """Whether due messages may wait for a rate limit or a broker's retry; True if unknown."""

@@ -300,6 +300,11 @@ def test_no_query_of_the_relay_is_left_out() -> None:
         *("due-places", "dead-places", "first-waiting", "first-parked", "first-scheduled"),
         *("types", "held-types", "unordered"),
         # Tables with a few rows.
+        *(
+            form.format(table)
+            for table in ("consumer", "subscription", "move")
+            for form in ("{}-records", "{}-records-of", "add-{}-record", "delete-{}-record")
+        ),
         *("pauses", "and-paused-routes", "prune-cutoffs", "add-cutoff", "raise-cutoff"),
         *("delete-retention", "delete-bucket", "schema-table"),
         # Moving and retiring a consumer, which is stopped meanwhile.

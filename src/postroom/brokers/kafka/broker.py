@@ -169,6 +169,7 @@ class KafkaBroker(HasTopology, HasBacklog, UsesExisting):
             partitions=partitions, replication=replication, max_message_bytes=max_message_bytes
         )
         self.place = parsed.place
+        self.namespace = group_prefix
         self._config = merged(client_config(parsed, security), extra)
         self._names = topology.Names(group_prefix)
         self._declare = declare

@@ -143,6 +143,7 @@ class NatsBroker(HasTopology, HasDeadLetters, UsesExisting):
         if not parsed.secure and (tls != Tls() or tls_first):
             raise ValueError("certificates and tls_first need a tls:// URL")
         self.place = parsed.place
+        self.namespace = stream
         self._names = Names(stream=stream)
         self._topology = TopologyOptions(
             replicas=replicas,

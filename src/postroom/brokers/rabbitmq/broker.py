@@ -138,6 +138,7 @@ class RabbitmqBroker(HasTopology, HasDeadLetters, UsesExisting):
         if not parsed.secure and (tls != Tls() or external or server_name_indication):
             raise ValueError("certificates need an amqps:// URL")
         self.place = parsed.place
+        self.namespace = f"{parsed.vhost.strip('/')}/{exchange}".lstrip("/")
         self._names = Names(
             exchange=exchange,
             queue_type=queue_type,

@@ -133,6 +133,7 @@ class RedisBroker(HasTopology, HasDeadLetters, UsesExisting):
             raise ValueError("certificates need a rediss:// URL, or rediss+sentinel://")
         tls.check_files()
         self.place = parsed.place
+        self.namespace = prefix
         self._names = Names(prefix)
         self._options = Options(
             url=parsed, tls=tls if parsed.secure else None, connect_timeout=connect_timeout

@@ -95,6 +95,7 @@ class EmbeddedBroker(HasDeadLetters):
         check_span("retention", retention)
         check_span("unclaimed_retention", unclaimed_retention)
         self.path = Path(path).absolute()
+        self.place = str(self.path)
         self._clock = clock or SystemClock()
         self._lease = lease
         self._limit = max_message_bytes

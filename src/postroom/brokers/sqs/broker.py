@@ -127,6 +127,7 @@ class SqsBroker(HasTopology, HasDeadLetters, UsesExisting):
         if cacertfile is not None and (endpoint or "").startswith("http://"):
             raise ValueError("the endpoint is reached without TLS: use https, or remove cacertfile")
         self.place = address.place
+        self.namespace = f"{account or ''}/{prefix}".lstrip("/")
         self._options = Options(
             address=address,
             session=session,

@@ -14,6 +14,7 @@ or `stream`.
 import asyncio
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, replace
+from itertools import product
 from typing import Annotated
 
 import typer
@@ -37,6 +38,7 @@ from postroom.cli.runtime import (
 )
 from postroom.cli.topology_checks import (
     outbox_rows,
+    record_bindings,
     require_no_retries,
     require_stopped,
     stored_topics,
@@ -150,6 +152,9 @@ def topology(
             await _inspect(settings, needed, consumers, required=prune) for needed in topologies
         ]
         moves = await _apply(settings, inspected, force=force, prune=prune) if apply else []
+        for needed, (_, given) in product(inspected, named) if apply else ():
+            if isinstance(given, Consumer) and given.broker == needed.name:
+                await record_bindings(given.within(Routes(settings.routes)), needed.broker)
         if any(isinstance(needed.broker, UsesExisting) for needed in inspected):
             check = await _route_check(context, consumers, tenants.done)
             inspected = [await _inspect_routes(needed, check) for needed in inspected]

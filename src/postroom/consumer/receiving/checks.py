@@ -14,6 +14,7 @@ from postroom.broker import Subscriber, UsesExisting, with_defaults
 from postroom.consumer.derived import subscribes_to
 from postroom.consumer.failures import warning
 from postroom.consumer.options import ConsumerOptions
+from postroom.consumer.records import Recorder
 from postroom.consumer.topics import keyed_types
 from postroom.consumer.versions import IgnoreStale
 from postroom.diagnostics import Problem
@@ -169,7 +170,10 @@ def split_keys(options: ConsumerOptions, broker: object) -> Problem | None:
 class SubscriptionChecks:
     """Reports each problem once per run of a consumer."""
 
-    def __init__(self, options: ConsumerOptions, broker: Subscriber, observers: Observers) -> None:
+    def __init__(
+        self, options: ConsumerOptions, broker: Subscriber, observers: Observers, recorder: Recorder
+    ) -> None:
+        self._recorder = recorder
         self._options = options
         self._broker = broker
         self._observers = observers
@@ -179,7 +183,7 @@ class SubscriptionChecks:
         self._watches_keys = len(options.topics) > 1 and _depends_on_topics(options, broker)
 
     async def before_subscribing(self) -> tuple[str, ...]:
-        """Add missing topics to the group if permitted; return why some may still be missing.
+        """Add missing topics to the group if permitted, and record them; return why some may lack.
 
         Raises SettingsError if the consumer would lose or reorder messages.
         """
@@ -196,6 +200,10 @@ class SubscriptionChecks:
         issues += await broker.check_subscription(options.group, options.topics, repair=True)
         for issue in issues:
             self._warn(issue)
+        try:
+            await self._recorder.start(owns_group=True)
+        except StoreError as error:
+            raise BrokerUnavailable(error.reason) from error
         return tuple(f"{issue.problem} ({issue.fix})" for issue in issues)
 
     async def keep_bound(self) -> None:

@@ -76,14 +76,17 @@ class Subscription:
         """Whether the subscription has stopped receiving, and waits for its handlers."""
 
     async def run(
-        self, broker: Subscriber, stop: asyncio.Event, prepare: Callable[[], Awaitable[None]]
+        self,
+        broker: Subscriber,
+        checks: SubscriptionChecks,
+        stop: asyncio.Event,
+        prepare: Callable[[], Awaitable[None]],
     ) -> None:
         """Consume until `stop` is set; running handlers finish, and the rest is requeued.
 
         `prepare` runs before the first subscription, once the database can be used.
         """
         introduce_consumer(self._options, broker)
-        checks = SubscriptionChecks(self._options, broker, self._observers)
         reason = await unless_stopped(self._probe(), stop)
         if reason is not None:
             await self._pause(reason, stop)

@@ -2,7 +2,7 @@
 
 import threading
 from collections import Counter
-from collections.abc import Collection, Mapping, Sequence
+from collections.abc import Callable, Collection, Mapping, Sequence
 from dataclasses import replace
 from datetime import datetime, timedelta
 
@@ -27,6 +27,7 @@ from postroom.store import (
 )
 from postroom.store.browsing import Participants
 from postroom.store.cancellations import clear_before_replay
+from postroom.store.consumers import ConsumerRecord
 from postroom.store.debouncing import QueuedRow
 from postroom.store.erasing import KeyRow, Subject, Trace
 from postroom.store.failover import PAUSE_ACTOR, PAUSE_REASON, ServerRecord, unrecorded_change
@@ -292,6 +293,20 @@ class MemoryStore(MemoryBrowsing):
         routes = [*stats.counts, *(route for relay in stats.relays for route in relay.routes)]
         consumers = {*stats.inbox, *filter(None, map(consumer_of, routes))}
         return Participants(stats.relays, sorted(consumers))
+
+    async def consumers(self, name: str | None = None) -> Sequence[ConsumerRecord]:
+        """Return the records of all consumers by name, or only that of the named one."""
+        with self._mutex:
+            records = self._tables.consumers
+            return [records[each] for each in sorted(records) if name in {None, each}]
+
+    async def change_consumer(
+        self, name: str, update: Callable[[ConsumerRecord, datetime], ConsumerRecord]
+    ) -> None:
+        """Replace the consumer's record."""
+        with self._mutex:
+            records = self._tables.consumers
+            records[name] = update(records.get(name, ConsumerRecord(name=name)), self._clock.now())
 
     def consumer_tables(self) -> ConsumerTables:
         """Return the steps of a move or a retirement."""

@@ -11,6 +11,7 @@ from postroom._internal.clock import to_micros
 from postroom.errors import StoreUnavailable
 from postroom.message import Entry, Message, State
 from postroom.store import AuditRecord, Failure, Pruned, Query, consumer_of
+from postroom.store.consumers import ConsumerRecord
 from postroom.store.failover import CommitsLostError, HandledOn, OtherServerError, ServerRecord
 from postroom.store.lane import Lane, Pause, lane_of
 from postroom.store.outcome import Dead, Outcome, Retry, Sent
@@ -68,6 +69,7 @@ class Tables:
         self.versions: dict[Mark, Version] = {}
         self.lanes: dict[LaneId, LaneRow] = {}
         self.relays: dict[str, Heartbeat] = {}
+        self.consumers: dict[str, ConsumerRecord] = {}
         self.pauses: dict[str, Pause] = {}
         self.pruned = Pruned()
         self.retentions: dict[str, timedelta] = {}

@@ -15,7 +15,9 @@ COUNTED = "; select @@rowcount"
 """Ends a statement, because a client gets no count if NOCOUNT is on."""
 
 _PARAMETER = re.compile(r"(?<![\w:]):([a-z_]\w*)")
-_OPTIONAL_TEXT = frozenset({"key", "error", "owner", "wait_reason", "wait_detail"})
+_OPTIONAL_TEXT = frozenset(
+    {"key", "broker", "location", "group", "topic", "error", "owner", "wait_reason", "wait_detail"}
+)
 """The parameters that can be None and are not numbers."""
 _SHORT = 8000
 """The most bytes of a `varbinary` without `max`; a longer value would be cut without an error."""

@@ -730,3 +730,52 @@ insert into postroom_prune (subject, consumer, cutoff) values (:subject, :consum
 -- name: raise-cutoff
 update postroom_prune set cutoff = case when cutoff < :cutoff then :cutoff else cutoff end
 where subject = :subject and consumer = :consumer;
+
+-- name: consumer-records
+select consumer, since, broker, location, group_name, source, owns_group, retired_at, resumed_at
+from postroom_consumer;
+
+-- name: consumer-records-of
+{consumer-records} where consumer = :consumer;
+
+-- name: add-consumer-record
+insert into postroom_consumer
+    (consumer, since, broker, location, group_name, source, owns_group, retired_at, resumed_at)
+values (:name, :since, :broker, :location, :group, :source, :owns_group, :retired_at, :resumed_at);
+
+-- name: delete-consumer-record
+delete from postroom_consumer where consumer = :consumer;
+
+-- name: subscription-records
+select consumer, number, type, topic, handler, uses_inbox, since, started_at, until
+from postroom_subscription;
+
+-- name: subscription-records-of
+{subscription-records} where consumer = :consumer;
+
+-- name: add-subscription-record
+insert into postroom_subscription
+    (consumer, number, type, topic, handler, uses_inbox, since, started_at, until)
+values (:consumer, :number, :type, :topic, :handler, :uses_inbox, :since, :started_at, :until);
+
+-- name: delete-subscription-record
+delete from postroom_subscription where consumer = :consumer and number = :number;
+
+-- name: move-records
+select consumer, number, from_consumer, to_consumer, is_arrival, types, retires, started_at,
+    moved_at, finished_at
+from postroom_move;
+
+-- name: move-records-of
+{move-records} where consumer = :consumer;
+
+-- name: add-move-record
+insert into postroom_move
+    (consumer, number, from_consumer, to_consumer, is_arrival, types, retires, started_at,
+     moved_at, finished_at)
+values
+    (:consumer, :number, :old, :new, :is_arrival, :types, :retires, :started_at,
+     :moved_at, :finished_at);
+
+-- name: delete-move-record
+delete from postroom_move where consumer = :consumer and number = :number;

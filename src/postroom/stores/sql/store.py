@@ -74,6 +74,7 @@ from postroom.stores.sql.statements import SqlWriter
 from postroom.stores.token_bucket import reserve
 
 if TYPE_CHECKING:
+    from postroom.store.consumers import ConsumerRecord
     from postroom.store.moving import ConsumerTables
 
 
@@ -677,6 +678,22 @@ class SqlStore(SqlWriter):
         hooks = hooks_of(settled, done)
         if hooks:
             await self._keep_in(tx, hooks)
+
+    # Consumers
+
+    async def consumers(self, name: str | None = None) -> Sequence[ConsumerRecord]:
+        """Return the records of all consumers by name, or only that of the named one."""
+        from postroom.stores.sql import consumers  # noqa: PLC0415 - not for a put
+
+        return await self._dialect.read(partial(consumers.read, name=name))
+
+    async def change_consumer(
+        self, name: str, update: Callable[[ConsumerRecord, datetime], ConsumerRecord]
+    ) -> None:
+        """Replace the consumer's record."""
+        from postroom.stores.sql import consumers  # noqa: PLC0415 - not for a put
+
+        await self._dialect.write(partial(consumers.change, name=name, update=update))
 
     # Workers
 

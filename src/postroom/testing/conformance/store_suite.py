@@ -20,6 +20,7 @@ from postroom.testing.conformance.store_admin import ChangingTests, FindingTests
 from postroom.testing.conformance.store_backlog import BacklogAgeTests
 from postroom.testing.conformance.store_claims import ClaimingTests
 from postroom.testing.conformance.store_concurrency import OverlapTests
+from postroom.testing.conformance.store_consumers import ConsumerRecordTests
 from postroom.testing.conformance.store_inbox import InboxTests
 from postroom.testing.conformance.store_leases import LeasingTests
 from postroom.testing.conformance.store_lifecycle import LifecycleTests, WaitingTests
@@ -57,6 +58,7 @@ class StoreSuite(
     ChangingTests,
     PausingTests,
     WorkerTests,
+    ConsumerRecordTests,
     PruningTests,
     LifecycleTests,
     WaitingTests,

@@ -32,6 +32,49 @@ create table postroom_gap (
     constraint postroom_gap_pk primary key (id)
 );
 
+-- What each consumer is. A null `since` or `location` is unknown.
+create table postroom_consumer (
+    consumer varbinary(255) not null,
+    since bigint null,
+    broker varbinary(max) null,
+    location varbinary(max) null,
+    group_name varbinary(max) null,
+    source varbinary(max) not null,
+    owns_group tinyint not null,
+    retired_at bigint null,
+    resumed_at bigint null,
+    constraint postroom_consumer_pk primary key (consumer)
+);
+
+-- The periods in which a consumer takes a type from a topic.
+create table postroom_subscription (
+    consumer varbinary(255) not null,
+    number int not null,
+    type varbinary(max) not null,
+    topic varbinary(max) null,
+    handler varbinary(max) not null,
+    uses_inbox tinyint not null,
+    since bigint null,
+    started_at bigint null,
+    until bigint null,
+    constraint postroom_subscription_pk primary key (consumer, number)
+);
+
+-- A move has a row for each of its two consumers, in that consumer's database. `types` is JSON.
+create table postroom_move (
+    consumer varbinary(255) not null,
+    number int not null,
+    from_consumer varbinary(max) not null,
+    to_consumer varbinary(max) not null,
+    is_arrival tinyint not null,
+    types varbinary(max) not null,
+    retires tinyint not null,
+    started_at bigint not null,
+    moved_at bigint null,
+    finished_at bigint null,
+    constraint postroom_move_pk primary key (consumer, number)
+);
+
 -- The routes, consumers and periodic tasks that are paused.
 create table postroom_pause (
     route varbinary(900) not null,

@@ -71,6 +71,49 @@ create table if not exists postroom_gap (
     primary key (id)
 ) engine = InnoDB charset = utf8mb4 collate = utf8mb4_bin row_format = dynamic;
 
+-- What each consumer is. A null `since` or `location` is unknown.
+create table if not exists postroom_consumer (
+    consumer varbinary(255) not null,
+    since bigint,
+    broker longtext,
+    location longtext,
+    group_name longtext,
+    source longtext not null,
+    owns_group boolean not null,
+    retired_at bigint,
+    resumed_at bigint,
+    primary key (consumer)
+) engine = InnoDB charset = utf8mb4 collate = utf8mb4_bin row_format = dynamic;
+
+-- The periods in which a consumer takes a type from a topic.
+create table if not exists postroom_subscription (
+    consumer varbinary(255) not null,
+    number int not null,
+    type longtext not null,
+    topic longtext,
+    handler longtext not null,
+    uses_inbox boolean not null,
+    since bigint,
+    started_at bigint,
+    until bigint,
+    primary key (consumer, number)
+) engine = InnoDB charset = utf8mb4 collate = utf8mb4_bin row_format = dynamic;
+
+-- A move has a row for each of its two consumers, in that consumer's database. `types` is JSON.
+create table if not exists postroom_move (
+    consumer varbinary(255) not null,
+    number int not null,
+    from_consumer longtext not null,
+    to_consumer longtext not null,
+    is_arrival boolean not null,
+    types longtext not null,
+    retires boolean not null,
+    started_at bigint not null,
+    moved_at bigint,
+    finished_at bigint,
+    primary key (consumer, number)
+) engine = InnoDB charset = utf8mb4 collate = utf8mb4_bin row_format = dynamic;
+
 -- The routes, consumers and periodic tasks that are paused.
 create table if not exists postroom_pause (
     route varbinary(900) not null,

@@ -55,6 +55,49 @@ create table postroom_gap (
     is_cleared boolean not null
 );
 
+-- What each consumer is. A null `since` or `location` is unknown.
+create table postroom_consumer (
+    consumer text collate "C" not null,
+    since bigint,
+    broker text,
+    location text,
+    group_name text,
+    source text not null,
+    owns_group boolean not null,
+    retired_at bigint,
+    resumed_at bigint,
+    primary key (consumer)
+);
+
+-- The periods in which a consumer takes a type from a topic.
+create table postroom_subscription (
+    consumer text collate "C" not null,
+    number integer not null,
+    type text not null,
+    topic text,
+    handler text not null,
+    uses_inbox boolean not null,
+    since bigint,
+    started_at bigint,
+    until bigint,
+    primary key (consumer, number)
+);
+
+-- A move has a row for each of its two consumers, in that consumer's database. `types` is JSON.
+create table postroom_move (
+    consumer text collate "C" not null,
+    number integer not null,
+    from_consumer text not null,
+    to_consumer text not null,
+    is_arrival boolean not null,
+    types text not null,
+    retires boolean not null,
+    started_at bigint not null,
+    moved_at bigint,
+    finished_at bigint,
+    primary key (consumer, number)
+);
+
 -- The routes, consumers and periodic tasks that are paused.
 create table postroom_pause (
     route text collate "C" primary key,
@@ -88,7 +131,7 @@ create table postroom_rate_limit (
 do $postroom$
 declare
     records regclass[] := array[
-        'postroom_gap',
+        'postroom_gap', 'postroom_consumer', 'postroom_subscription', 'postroom_move',
         'postroom_pause', 'postroom_prune', 'postroom_retention', 'postroom_rate_limit'
     ];
     needed record;

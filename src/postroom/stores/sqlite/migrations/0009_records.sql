@@ -34,6 +34,49 @@ create table postroom_gap (
     is_cleared integer not null
 ) without rowid;
 
+-- What each consumer is. A null `since` or `location` is unknown.
+create table postroom_consumer (
+    consumer text not null,
+    since integer,
+    broker text,
+    location text,
+    group_name text,
+    source text not null,
+    owns_group integer not null,
+    retired_at integer,
+    resumed_at integer,
+    primary key (consumer)
+) without rowid;
+
+-- The periods in which a consumer takes a type from a topic.
+create table postroom_subscription (
+    consumer text not null,
+    number integer not null,
+    type text not null,
+    topic text,
+    handler text not null,
+    uses_inbox integer not null,
+    since integer,
+    started_at integer,
+    until integer,
+    primary key (consumer, number)
+) without rowid;
+
+-- A move has a row for each of its two consumers, in that consumer's database. `types` is JSON.
+create table postroom_move (
+    consumer text not null,
+    number integer not null,
+    from_consumer text not null,
+    to_consumer text not null,
+    is_arrival integer not null,
+    types text not null,
+    retires integer not null,
+    started_at integer not null,
+    moved_at integer,
+    finished_at integer,
+    primary key (consumer, number)
+) without rowid;
+
 -- The routes, consumers and periodic tasks that are paused.
 create table postroom_pause (
     route text not null primary key,
