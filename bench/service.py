@@ -23,11 +23,21 @@ from bench.testbed import Bench
 from postroom import Settings
 from postroom.drivers import broker_of
 from postroom.lab.async_helpers import connected
-from postroom.stores.postgresql import PostgresqlStore
 
 _TABLES = (
     "create table effect (id serial primary key, n int); create table seen (id text primary key)"
 )
+_MIGRATE = """
+import asyncio, sys
+from postroom.drivers import open_store
+
+async def migrate(store):
+    await store.open()
+    await store.migrate()
+    await store.close()
+
+asyncio.run(migrate(open_store(sys.argv[1])))
+"""
 _PUBLISH_SIZE = 2_000
 
 
@@ -67,11 +77,11 @@ class Service(ExitStack):
         self.callback(admin.execute, f"drop database {self._name} with (force)")
         self.database = self.enter_context(psycopg.connect(self.workload.database, autocommit=True))
         self.database.execute(_TABLES)
-        asyncio.run(self._migrate())
+        self.migrate()
 
-    async def _migrate(self) -> None:
-        async with connected(PostgresqlStore(self.workload.database)) as store:
-            await store.migrate()
+    def migrate(self) -> None:
+        """Create Postroom's tables with the measured source, which may be that of a baseline."""
+        self.call(sys.executable, "-c", _MIGRATE, self.workload.database)
 
     def scalar(self, query: str) -> Any:
         """Return the only value of a query."""

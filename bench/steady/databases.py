@@ -1,6 +1,5 @@
 """A service's database, which tells the CPU time and the statements of the service's sessions."""
 
-import asyncio
 import shutil
 import tempfile
 import time
@@ -17,9 +16,7 @@ import pymysql
 
 from bench.drain import with_children
 from bench.service import Service
-from postroom.lab.async_helpers import connected
 from postroom.lab.servers import pgbouncer
-from postroom.stores.mysql import MysqlStore
 
 _SESSIONS = """
 select pid from pg_stat_activity
@@ -98,11 +95,7 @@ class MysqlService(Service):
         self.callback(self._execute, f"drop database {self._name}")
         self.writer.select_db(self._name)
         ((self._own_thread,),) = self._execute(_MYSQL_THREAD, self.writer.thread_id())
-        asyncio.run(self._migrate())
-
-    async def _migrate(self) -> None:
-        async with connected(MysqlStore(self.workload.database)) as store:
-            await store.migrate()
+        self.migrate()
 
     def database_cpu_seconds(self) -> float:
         """Return the CPU time of the sessions. The server keeps the threads of ended ones."""

@@ -5,6 +5,7 @@ outage, the order rate, and Postroom's leases, timeouts and backoffs are not.
 
 - Sent messages are kept for 30 seconds, also in Kafka, and inbox ids for 60.
 - A prune runs every 10 seconds, in batches of 100, and autovacuum every 15 seconds.
+- The check for lost messages runs every 6 seconds.
 - Prometheus scrapes every 2 seconds, with a timeout of 2.
 - The durations in the alert rules are a tenth, and a sixtieth for the latency objective.
 
@@ -44,14 +45,17 @@ import sys
 
 if "run" in sys.orig_argv:
     from postroom.app import runner
-    from postroom.desk.desk import Desk
+    from postroom.checks.published import Desk  # where the last release has it too
 
     assert runner._HOUR == 3600
     runner._HOUR = {PRUNE_INTERVAL}
     assert Desk.prune_old.__kwdefaults__["limit"] == 1000
     Desk.prune_old.__kwdefaults__["limit"] = 100
+    if watch := sys.modules.get("postroom.app.loss_watch"):
+        runner.ROUND = watch.ROUND = watch.ROUND / 10
+        watch._OVERDUE /= 10
 """
-"""Shortens the interval of prunes, which has no setting, and their batches with it."""
+"""Shortens the intervals of prunes and of the check for losses, which have no setting."""
 
 _DURATION = re.compile(r"\b(\d+)([mh])\b")
 _WARNING = re.compile(r"level=(warning|error|critical)|warning:|Warning|Traceback|^(WARNING|ERROR)")

@@ -85,6 +85,14 @@ reports = postroom.consumer("reports", errors={httpx.TransportError: "pause"}, *
 def report(body, context):
     headers = {"Idempotency-Key": context.idempotency_key("report")}
     payments.post("/reports", json=body, headers=headers).raise_for_status()
+    context.put(body, type="billing.receipt-due")
+
+
+@postroom.consumer("receipts").on("billing.receipt-due", into=dict)
+def send_receipt(body, context):
+    from sqlalchemy import text
+
+    context.connection.execute(text("insert into receipts values (:order_id)"), body)
 """
 COUNTING_HANDLER = """
 
@@ -187,6 +195,7 @@ def month(deployment, tmp_path):
     with deployment.connect("billing-db") as billing:
         billing.execute("set role billing")
         billing.execute("create table counted (number serial, customer text, order_id text)")
+        billing.execute("create table receipts (order_id text)")
     (tmp_path / "alerts.yml").write_text(shortened(prometheus.ALERTS))
     intervals = dict.fromkeys(prometheus.EVERY_SECOND, f"{SCRAPE_INTERVAL}s")
     config = deployment.prometheus_config() | {"global": intervals, "rule_files": ["alerts.yml"]}
@@ -231,6 +240,9 @@ def test_an_ordinary_month(month, deployment, tmp_path):
     month.calm(CALM)
     payments_outage(month)
     month.calm(CALM)
+    if "BROKER_URL" not in deployment.overrides:  # Kafka has no purge, and reports gaps instead
+        purged_queue(month)
+        month.calm(CALM)
     restart(month, "broker", deployment.broker, ["shop:BrokerDown", "billing:BrokerDown"])
     month.calm(CALM)
     restart(month, "billing-db", deployment.databases["billing-db"], ["billing:NotMonitored"])
@@ -329,6 +341,20 @@ def payments_outage(month):
         )
 
 
+def purged_queue(month):
+    """Someone purges the queue of a paused consumer; its messages outlast their retention."""
+    deployment = month.deployment
+    also = ("OperatorPaused", "ConsumerBehind")
+    with month.incident("purged queue", ["billing:MessagesLost"], also=also) as await_alerts:
+        assert deployment.run("billing-worker", "postroom", "pause", "receipts").returncode == 0
+        month.sleep(10)
+        deployment.broker.api("DELETE", "/queues/%2F/postroom.receipts/contents")
+        assert deployment.run("billing-worker", "postroom", "resume", "receipts").returncode == 0
+        await_alerts()
+        month.sleep(SENT_RETENTION + PRUNE_INTERVAL)
+        change_billing(deployment, "reconcile", "--from", "receipts", "--repair")
+
+
 def restart(month, name, server, alerts):
     with month.incident(f"restart of {name}", alerts, also=CONSEQUENCES) as await_alerts:
         server.stop()
@@ -347,6 +373,7 @@ def check_ledger(month):
         invoices = "select customer, order_id, gross_cents from invoices order by number"
         for customer, order_id, cents in billing.execute(invoices):
             invoiced[customer].append((order_id, cents))
+        receipts = sorted(order_id for (order_id,) in billing.execute("select * from receipts"))
     print(
         f"{month.customers.total} orders accepted, {sum(map(len, invoiced.values()))} invoices, "
         f"{payments.total('/charges')} charges, {payments.total('/reports')} reports, "
@@ -358,6 +385,7 @@ def check_ledger(month):
     assert stored == {order_id for orders in accepted.values() for order_id, _ in orders}
     assert invoiced == accepted
     assert payments.effects["/charges"] == accepted
+    assert receipts == sorted(one for name in REPORTED_CUSTOMERS for one, _ in accepted[name])
     assert payments.effects["/reports"] == {
         customer: [(order_id, NET_CENTS) for order_id, _ in accepted[customer]]
         for customer in REPORTED_CUSTOMERS

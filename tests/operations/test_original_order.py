@@ -44,6 +44,7 @@ async def replay_first(shop):
 
 async def archive(shop, *, with_positions=True):
     folder = shop.path / "archive"
+    sql(shop, "delete from postroom_loss_check")  # as if the consumer were another service's
     await shop.operations.prune(sent_older_than=timedelta(0), archive=folder).apply(actor=ACTOR)
     for path in () if with_positions else folder.iterdir():
         lines = re.sub(rb'"position":\d+,', b"", gzip.decompress(path.read_bytes()))

@@ -9,8 +9,11 @@ import pytest
 from postroom import Consumer
 from postroom._internal.clock import to_micros
 from postroom.connections import sqlite3_transactions
+from postroom.desk.desk import Desk
 from tests.operations.system import ACTOR, DAY
 from tests.support.timelines import states
+
+INSERT = "insert into postroom_inbox (consumer, message_key, message_id, handled_at) values"
 
 
 @pytest.fixture
@@ -23,8 +26,9 @@ def billing(system):
 
 
 async def record_prune(system, consumer, days):
-    detail = f"inbox of {consumer} before {(datetime.now(UTC) - days * DAY).isoformat()}"
-    await system.postroom.store.record("prune", actor=ACTOR, detail=detail, count=1)
+    system.sql(f"{INSERT} (?, x'00', 'a', 1)", consumer)
+    cutoffs = {consumer: datetime.now(UTC) - days * DAY}
+    await Desk(system.postroom.store).prune(inbox_before=cutoffs)
 
 
 @pytest.mark.parametrize(("days", "reported"), [(7, ["route default", "group billing"]), (11, [])])
@@ -33,7 +37,7 @@ async def test_dead_messages_from_before_the_cutoff_are_reported(system, days, r
     system.age(10)
     millis = to_micros(datetime.now(UTC) - 10 * DAY) // 1000
     await system.dead_letter(id=str(UUID(f"{millis:012x}7000800000000000000a")))
-    system.sql("insert into postroom_inbox values ('billing', x'00', 'a', 1)")
+    system.sql(f"{INSERT} ('billing', x'00', 'a', 1)")
     await system.operations.prune(inbox_older_than=days * DAY).apply(actor=ACTOR)
 
     findings = (await system.operations.checks()).findings

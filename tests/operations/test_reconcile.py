@@ -1,5 +1,6 @@
 """Compare sent messages with inboxes, and repair the missing ones."""
 
+import asyncio
 import re
 import sqlite3
 from contextlib import closing
@@ -22,6 +23,7 @@ from postroom.errors import (
     StoreUnavailable,
 )
 from postroom.operations import Monitor, Operations, Selection
+from postroom.operations.reconcile import in_flight
 from postroom.store import Query
 from postroom.web import Console, User
 from tests.support.postgresql import sandbox
@@ -135,7 +137,7 @@ async def test_a_repair_delivers_only_the_missing_messages_in_key_order(shop, mo
 
 
 @pytest.mark.parametrize("mode", ["direct", "broker"])
-async def test_each_message_has_one_outcome(shop, mode):
+async def test_each_message_has_one_outcome(shop, mode, monkeypatch):
     shop.consumers[0] = shop.consumer("billing", mode=mode)
     await shop.lose("missing")
     await shop.lose("expired", expires_at=datetime.now(UTC) + timedelta(hours=1))
@@ -145,8 +147,10 @@ async def test_each_message_has_one_outcome(shop, mode):
     await shop.consume()
     unwanted = Selection(ids=["x"], consumer="billing")
     await shop.operations.discard_dead(unwanted, consumers=shop.consumers).apply(actor="ops")
+    await asyncio.sleep(0.06)
     await shop.send("queued")
     sql(shop.path / "shop.db", "update postroom_outbox set expires_at = 1 where id = 'expired'")
+    monkeypatch.setattr(in_flight, "_SKEW", timedelta(milliseconds=50))
 
     report = await shop.report()
 
@@ -249,8 +253,10 @@ async def test_filters(shop):
         await shop.operations.reconcile()
 
 
-async def test_a_backlog_outside_the_filter_hides_nothing(shop):
+async def test_a_younger_backlog_hides_nothing(shop, monkeypatch):
+    monkeypatch.setattr(in_flight, "_SKEW", timedelta(milliseconds=20))
     await shop.lose("a1", "c1", "a2")
+    await asyncio.sleep(0.05)
     await shop.send("b1", "b2", "a3")
 
     report = await shop.report(key="a")
@@ -394,7 +400,7 @@ async def test_the_console_can_count_queued_messages_as_missing(shop):
         empty = await compared()
         await shop.send("a1")
 
-        assert "none missing" in await compared()
+        assert "no loss is certain" in await compared()
         assert "Deliver 2 missing messages" in await compared(include_in_flight="on")
         assert "none missing" not in empty
 
@@ -411,7 +417,7 @@ async def test_a_consumer_that_cannot_be_checked_has_no_gauge(shop):
         assert await until(measured_consumers) == [b"mail"]
 
 
-async def test_it_warns_that_a_paused_worker_may_hold_the_missing_messages(shop, monkeypatch):
+async def test_a_message_that_a_paused_worker_may_hold_is_not_listed(shop, monkeypatch):
     broker = shop.app.broker
     monkeypatch.setattr(type(broker), "features", replace(broker.features, counts_in_flight=False))
     await shop.lose("a1")
@@ -421,5 +427,4 @@ async def test_it_warns_that_a_paused_worker_may_hold_the_missing_messages(shop,
     async with broker.subscribe(["order"], group="billing", prefetch=1):
         subscribed = await shop.report()
 
-    assert "deliveries of its paused workers" in str(subscribed.warnings)
-    assert "deliveries of its paused workers" not in str(unsubscribed.warnings)
+    assert (counts(unsubscribed), counts(subscribed)) == ({"missing": 1}, {"in_flight": 1})

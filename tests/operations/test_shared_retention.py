@@ -99,7 +99,7 @@ async def test_every_mode_records_its_retention(database, options):
 async def test_a_consumer_that_cannot_record_its_retention_warns_and_runs(database):
     with database.begin() as connection:
         connection.execute(
-            "create trigger refuse before insert on postroom_version"
+            "create trigger refuse before insert on postroom_retention"
             " begin select raise(abort, 'denied'); end"
         )
 

@@ -1,12 +1,14 @@
 """Producers and consumers between which messages can be lost."""
 
 from dataclasses import asdict
+from functools import partial
 
 import pytest
 
 from postroom import Consumer, Message, Postroom, Settings
 from postroom.app.wiring import resources_of
 from postroom.connections import run, sqlite3_transactions
+from postroom.consumer.records import declared_record, with_bindings
 from postroom.operations import Operations, Selection
 from postroom.operations.reconcile import compare, in_flight
 from postroom.operations.status.draining import queues_empty
@@ -81,6 +83,9 @@ class Shop:
         for group in self.effects:
             async with self.app.broker.subscribe(["order"], group=group, prefetch=1):
                 pass
+        for consumer in self.consumers:  # as `topology --apply` does
+            bind = partial(with_bindings, declared_record(consumer, self.app.broker))
+            await self.inbox.change_consumer(consumer.name, bind)
 
     async def consume(self):
         billing, mail = self.consumers

@@ -9,6 +9,7 @@ from functools import partial
 import postroom.consumer.runtime  # noqa: F401 - before a relay runs, which a later import would block
 from postroom._gap_log import accepted_losses
 from postroom._internal.tasks import cancel_until_done, task_group, unless_stopped
+from postroom.app.loss_watch import ROUND, LossWatch
 from postroom.app.move_gate import MoveGate
 from postroom.app.no_broker import NoBroker
 from postroom.app.resources import Resources
@@ -102,6 +103,7 @@ class Runner:
             draining = group.create_task(drain_at_stop(), name="drain")
             pruning = group.create_task(self._prune_hourly(), name="prune")
             checking = group.create_task(self._warn_of(findings), name="check")
+            comparing = group.create_task(self._watch_for_losses(consumers), name="losses")
             if not self._needs_broker(consumers):
                 await unless_stopped(self._stand_by(consumers), drained)
             if not drained.is_set():
@@ -109,6 +111,17 @@ class Runner:
             draining.cancel()
             cancel_until_done(checking)
             cancel_until_done(pruning)
+            cancel_until_done(comparing)
+
+    async def _watch_for_losses(self, consumers: Sequence[Consumer]) -> None:
+        """Check the consumers in this database too, because theirs may not be running."""
+        resources = self._resources
+        await asyncio.sleep(ROUND.total_seconds())
+        async with task_group() as group:
+            for consumer in consumers:
+                broker = resources.brokers.get(consumer.broker or "")
+                if broker and consumer.store is resources.store and not is_local(consumer):
+                    group.create_task(LossWatch(resources, consumer, broker).run())
 
     def _needs_broker(self, consumers: Sequence[Consumer]) -> bool:
         known = [*consumers, *self.undeclared_consumers]
@@ -182,13 +195,20 @@ class Runner:
             mismatch_after_commit(consumer, first_commit),
         )
         stall = partial(self._resources.health.stall, consumer.name)
+        losses = None
+        if broker is not None and not is_local(consumer):
+            losses = LossWatch(self._resources, consumer, broker)
+            consumer = consumer.within(observers=[losses])
         async with task_group() as group:
             # In the background, so that a slow check delays no message.
             watchers = [group.create_task(self._warn_of(check)) for check in checks]
+            watchers += [group.create_task(losses.run_once_subscribed())] if losses else []
             watchers.append(group.create_task(report_stalls(consumer.store, consumer.name, stall)))
             await self._consume(consumer, broker, stop)
             for watcher in watchers:
                 cancel_until_done(watcher)
+        if losses is not None:
+            await losses.end()
 
     async def _consume(
         self, consumer: Consumer, broker: Broker | None, stop: asyncio.Event

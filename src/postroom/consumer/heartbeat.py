@@ -92,6 +92,9 @@ class Heartbeat:
         self._has_server = parts.database.locks.has_row_locks
         self._timeouts = 0
         """Since the last success, while long attempts ran."""
+        self._held: set[str] = set()
+        """The ids of the deliveries that were unfinished at `_held_at`."""
+        self._held_at = self._finished_at = self._started
 
     async def run(self) -> None:
         """Send heartbeats until cancelled."""
@@ -296,8 +299,17 @@ class Heartbeat:
             history=[history.shifted(self._clock_offset) for history in self._history],
             subscriptions=self._subscriptions,
             pausing=[pausing.describe(message_id, moment) for message_id in pausing_ids],
+            finished_until_at=moment(self._finished_until()),
             delays_starts=options.rate_limit is not None or options.mode == "broker",
         )
+
+    def _finished_until(self) -> float:
+        """Return a time by which it had received none of its unfinished deliveries."""
+        held, now = {delivery.message.id for delivery in self._running.held()}, time.monotonic()
+        if held.isdisjoint(self._held):
+            self._finished_at = self._held_at if held else now
+            self._held, self._held_at = held, now
+        return self._finished_at
 
     def _awaiting_turn(self) -> tuple[str, ...]:
         stalled = self._running.stalled()

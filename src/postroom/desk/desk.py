@@ -6,8 +6,11 @@ Internal: it has no guards against duplicates, so programs use `Operations`.
 from collections.abc import Iterable, Mapping
 from dataclasses import replace
 from datetime import datetime, timedelta
+from functools import partial
 
+from postroom._internal.clock import nearest_moment, to_micros
 from postroom._observers import Observers
+from postroom.desk.losses import LastCopies, last_copies, sent_pages
 from postroom.desk.running_rows import refusal, running_rows
 from postroom.events import DeskActed, Observer
 from postroom.message import State
@@ -30,6 +33,10 @@ class Desk:
         self._store = store
         self._actor = actor
         self._observers = Observers(observers)
+        self.inboxes: Mapping[str, Store] = {}
+        """The databases of consumers that have their own; see `last_copies`."""
+        self.kept = LastCopies()
+        """The old messages that the last prune has kept."""
 
     async def replay(self, query: Query, *, limit: int = 1000, dry_run: bool = False) -> int:
         """Send matching dead rows again (sent or waiting ones if the query names that state)."""
@@ -76,16 +83,25 @@ class Desk:
 
         Inbox rows are what detects duplicates, so `inbox_before` must be older than any message
         that can still be redelivered. It may map consumer names to separate cutoffs. `limit` bounds
-        each transaction, not the total.
+        each transaction, not the total. The last copy of a message that a consumer lacks stays.
         """
         store = self._store if sent_before is None or dry_run else await self._store_to_prune()
+        self.kept = LastCopies()
+        if sent_before is not None:
+            self.kept = await last_copies(store, sent_before, self.inboxes)
+        first_kept = self.kept.first_sent_at
         sent, inbox = await store.prune(
-            sent_before=sent_before,
+            sent_before=sent_before if first_kept is None else nearest_moment(first_kept),
             inbox_before=inbox_before,
             limit=limit,
             actor=self._actor,
             dry_run=dry_run,
         )
+        if sent_before is not None and first_kept is not None:
+            async for page, _ in sent_pages(store, first_kept, to_micros(sent_before)):
+                seqs = [row.seq for row in page if row.seq not in self.kept.seqs]
+                prune = partial(store.prune_rows, before=sent_before, actor=self._actor)
+                sent += len(seqs) if dry_run else await prune(seqs, archived=False)
         self._done("prune", sent + inbox, dry_run=dry_run)
         return sent, inbox
 

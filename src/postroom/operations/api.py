@@ -238,16 +238,22 @@ class Operations:
         consumers: Sequence[Consumer] = (),
         progress: Callable[[int, float], object] | None = None,
         include_in_flight: bool = False,
+        backfill: bool = False,
     ) -> Reconciliation:
         """Compare the sent messages with the inboxes of `consumers`, by default the application's.
 
         `since` and `until` select by the time of sending. `progress` gets the number of messages
         so far, and their estimated fraction. If some have no record, it watches the consumer's
         queue for a few seconds. With `include_in_flight`, those that may be queued are missing.
+
+        Messages from before a consumer had their handler are missing only with `backfill`, or if
+        the selection names a consumer that has never run.
         """
         selection = Selection() if selection is None else _checked(selection)
         sources = await self._sources(consumers)
-        return await compare(sources, selection, progress, include_in_flight=include_in_flight)
+        return await compare(
+            sources, selection, progress, include_in_flight=include_in_flight, backfill=backfill
+        )
 
     async def rehearse(
         self,

@@ -18,7 +18,7 @@ These are the codes of a `Notice`, by subject:
   `inbox_not_found`, `shared_inbox`, `head_waiting`, `not_parked`, `not_kept`, `dead_skipped`,
   `running_skipped`.
 - What a reconcile, repair or rehearsal could not decide, or left out: `unknown`, `backlog`,
-  `not_checked`, `not_sampled`, `order`, `nothing_compared`, `none_sent`, `before_first_record`,
+  `not_checked`, `not_sampled`, `order`, `nothing_compared`, `none_sent`, `before_subscription`,
   `topic_not_read`, `never_seen`, `skipped`.
 - What an erasure leaves, or why it ended early: `messages_left`, `mentions_kept`, `pause_reason`,
   `in_flight` (also of a discard), `running`, `other_outboxes`, `in_archive`,
@@ -26,6 +26,7 @@ These are the codes of a `Notice`, by subject:
 - A handler has changed its consumer, or a move or retirement leaves something: `not_moved`,
   `not_retired`, `not_deleted`, `still_subscribed`, `still_declared`, `paused`, `retries_unknown`,
   `messages_ignored`, `version_gaps`, `versions_not_moved`.
+- A prune keeps messages, or their loss would go unnoticed: `not_handled`, `losses_not_checked`.
 - A pause may not reach every process: `no_heartbeat`, `local_consumers`.
 - A resumed task may catch up on ticks of its pause: `ticks_not_covered`.
 - Rows or files were left out of an archive or its reading: `not_archived`, `not_read`.

@@ -16,6 +16,7 @@ from postroom.message import Entry, Message
 from postroom.store.external import Published, ReplicationSource, ReplicationStatus, Unverified
 from postroom.store.lane import Lane, Lease, Load, Pause, PauseCause
 from postroom.store.outcome import Settled
+from postroom.store.reconciling import LossCheck
 from postroom.store.statement import Statement
 from postroom.store.tasks import ScheduleRecord
 from postroom.store.values import (
@@ -915,6 +916,32 @@ class Operating(Protocol):
         """Return the sent rows from this seq on, in order."""
         ...
 
+    async def sent_during(self, since: int, until: int, *, limit: int) -> Sequence[SentRow]:
+        """Return the first rows sent from `since` to before `until`, by that time."""
+        ...
+
+    async def loss_checks(self) -> Sequence[LossCheck]:
+        """Return the checks by consumer."""
+        ...
+
+    async def save_loss_check(
+        self, check: LossCheck, *, previous: int | None, lost: Sequence[int] = ()
+    ) -> bool:
+        """Write the check, and record the rows with the seqs `lost`, in one transaction.
+
+        Returns False, and changes nothing, unless the stored check has `previous` as `checked_at`.
+        A loss lasts while its row stays sent.
+        """
+        ...
+
+    async def lost_rows(self, consumer: str, *, after_seq: int, limit: int) -> Sequence[SentRow]:
+        """Return the next rows that the consumer has lost, in `seq` order."""
+        ...
+
+    async def forget_losses(self, consumer: str, seqs: Sequence[int]) -> None:
+        """Delete the records of these losses."""
+        ...
+
     async def unmarked(self, consumer: str, message_ids: Sequence[str]) -> set[str]:
         """Return those of the ids that the consumer's inbox does not have."""
         ...
@@ -962,10 +989,12 @@ class Operating(Protocol):
         """Return the time of the consumer's newest key version from before then."""
         ...
 
-    async def prune_rows(self, seqs: Sequence[int], *, before: datetime, actor: str) -> int:
+    async def prune_rows(
+        self, seqs: Sequence[int], *, before: datetime, actor: str, archived: bool = True
+    ) -> int:
         """Do what `prune` does for `sent_before`, but delete no other sent rows than these.
 
-        It records that they were archived.
+        It records whether they were `archived`.
         """
         ...
 

@@ -1,5 +1,6 @@
 """The rows by which `reconcile` compares an outbox with an inbox."""
 
+from dataclasses import dataclass
 from typing import NamedTuple
 
 from postroom._internal.clock import to_micros
@@ -36,3 +37,21 @@ class SentRow(NamedTuple):
         sent_at = to_micros(row.settled_at) if row.settled_at else UNSENT
         names = (message.id, row.route, message.key, message.type, message.topic)
         return cls._make((row.seq, *names, *(at and to_micros(at) for at in times), sent_at))
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class LossCheck:
+    """How far an outbox's sent messages were compared with one inbox; times are microseconds."""
+
+    consumer: str
+    shares_database: bool
+    """Whether its inbox is in the outbox's database."""
+    checked_until: int | None
+    """The rows sent before then were checked; None if no row can be."""
+    checked_at: int
+    drained_until: int | None = None
+    """At its last reading, the broker had nothing for the consumer that was sent before then."""
+    unchecked: str = ""
+    """For people: why some or all of its messages are not checked."""
+    lost: int = 0
+    """The number of lost messages that are neither repaired nor given up."""

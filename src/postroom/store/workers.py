@@ -195,6 +195,8 @@ class Worker:
     subscriptions: Sequence[str] = ()
     """The fingerprints of its group and of its subscriptions; see `store/consumers.py`."""
     pausing: Sequence[PausingMessage] = ()
+    finished_until_at: datetime | None = None
+    """It holds no delivery that it had received by then."""
     delays_starts: bool = True
     """Whether due messages may wait for a rate limit or a broker's retry; True if unknown."""
 

@@ -37,7 +37,7 @@ VALUES = {
             """id route key type topic content_type headers error consumer message_id state name
             routes owner actor action detail outcome database pattern old_error server previous
             expression timezone worker fingerprint report old_id subject cause reason wait_reason
-            wait_detail group_name log_name
+            wait_detail group_name log_name unchecked
             broker location group source handler old new types""",
         ),
         HOSTILE,

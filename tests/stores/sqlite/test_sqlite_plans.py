@@ -142,6 +142,7 @@ PLANS = {
     "first-prune-versions": ["INDEX postroom_version_changed (changed_at>? AND changed_at<?)"],
     "consumers-with-state": ["postroom_version_changed", "postroom_start_started"],
     "last-version-change": ["INDEX postroom_version_changed (changed_at<?)"],
+    "sent-during": ["postroom_outbox_sent (settled_at>? AND settled_at<?)"],
     "retention": ["PRIMARY KEY (consumer=?)"],
     "key-range": ["INDEX postroom_outbox_sent_key (<expr><?)"],
     "handled-by": [
@@ -307,6 +308,9 @@ def test_no_query_of_the_relay_is_left_out() -> None:
         ),
         *("pauses", "and-paused-routes", "prune-cutoffs", "add-cutoff", "raise-cutoff"),
         *("delete-retention", "delete-bucket", "schema-table"),
+        *("sent-columns", "entries-by-state", "next-sent", "loss-checks", "add-loss-check"),
+        *("change-loss-check", "lost-entries", "count-losses", "next-lost", "lost-rows"),
+        *("add-losses", "delete-losses", "delete-unused-losses"),
         # Moving and retiring a consumer, which is stopped meanwhile.
         *("count-ids", "next-inbox-rows", "inbox-page", "next-versions", "version-page"),
         *("inbox-times", "types-of-ids", "reroute", "given-settled_at", "copy-row", "delete-copy"),

@@ -32,12 +32,13 @@ from postroom.operations.members import receiving_from
 from postroom.operations.notices import counted
 from postroom.operations.sources import Sources
 from postroom.operations.status.gaps import clear_gaps
+from postroom.operations.status.losses import give_up
 
 app = typer.Typer()
 
 _PROGRESS_INTERVAL = 2.0
 _HINTS = {
-    "before_first_record": "if so, leave those out with --since",
+    "before_subscription": "--backfill counts them as missing",
     "backlog": "--include-in-flight lists them all, and a repair of them repeats no effect",
     "not_checked": "add them as MODULE:CONSUMER",
     "nothing_compared": "run: postroom --app PRODUCER_MODULE:APP reconcile MODULE:CONSUMER",
@@ -71,13 +72,17 @@ def reconcile(  # noqa: PLR0913 - its parameters are its options
     in_flight: Annotated[
         bool, typer.Option("--include-in-flight", help="Count those that may be queued as missing.")
     ] = False,
+    backfill: Annotated[
+        bool, typer.Option("--backfill", help="Count those from before a handler as missing.")
+    ] = False,
     repair: Annotated[
         bool, typer.Option("--repair", help="Store all missing messages in their inboxes.")
     ] = False,
     clear: Annotated[
         bool,
         typer.Option(
-            "--clear-gaps", help="Stop reporting what a broker has deleted unread so far."
+            "--clear-gaps",
+            help="Stop reporting what a broker has deleted unread so far, and give it up.",
         ),
     ] = False,
     dry_run: DryRun = False,
@@ -90,7 +95,7 @@ def reconcile(  # noqa: PLR0913 - its parameters are its options
     could be compared, and with 3 if a database or broker is down.
     """
     if clear:
-        _refuse_with_clear(repair, in_flight, since, until, type_name, key)
+        _refuse_with_clear(repair, in_flight, backfill, since, until, type_name, key)
         clearing = partial(_clear, consumer=consumer, dry_run=dry_run, yes=yes, as_json=as_json)
         run_on_targets(context, paths, clearing, all_by_default=True)
         return
@@ -107,6 +112,7 @@ def reconcile(  # noqa: PLR0913 - its parameters are its options
             consumers=own,
             progress=progress,
             include_in_flight=in_flight,
+            backfill=backfill,
         )
 
     async def command(targets: Targets) -> None:
@@ -117,14 +123,14 @@ def reconcile(  # noqa: PLR0913 - its parameters are its options
         missing, repaired = sum(report.missing for report in reports.values()), None
         if not as_json:
             _print(reports, listed)
-        if repair and missing:
+        if repair and any(report.listed for report in reports.values()):
             repaired = await _repair(targets, reports, dry_run=dry_run, yes=yes)
         if as_json:
             outboxes = targets.document(reports, lambda report: {"missing": report.missing})
             print_json({**_document(reports, listed), "repaired": repaired or 0, **outboxes})
         elif repaired is not None:
             echo(f"stored {counted(repaired, 'message')}; a paused consumer needs `resume`")
-        elif missing:
+        elif listed:
             eprint("nothing was changed" if repair else "add --repair to deliver them")
         if missing > (repaired or 0) or not _checked(reports):
             targets.exit_code = max(targets.exit_code, Exit.PROBLEM)
@@ -150,7 +156,7 @@ async def _repair(targets: Targets, reports: Reports, *, dry_run: bool, yes: boo
     def change(postroom: Postroom) -> Change:
         return Operations(postroom).repair(reports[postroom.name or "" if targets.many else ""])
 
-    names = [name for name in reports if reports[name].missing]
+    names = [name for name in reports if reports[name].listed]
     previews = await targets.in_turn(lambda postroom: change(postroom).preview(), names)
     targets.print_notices({name: previews[name].warnings for name in previews}, _HINTS)
     if dry_run:
@@ -173,7 +179,8 @@ def _refuse_with_clear(*options: object) -> None:
 async def _clear(
     targets: Targets, *, consumer: str | None, dry_run: bool, yes: bool, as_json: bool
 ) -> None:
-    """List the open gaps, confirm, and clear exactly those."""
+    """List the open gaps and the lost messages, confirm, and clear them."""
+    lost: dict[Postroom, dict[str, int]] = {}
 
     async def read(target: Target) -> tuple[Sources, list[Gap]]:
         status = await target.operations.status(*target.consumers)
@@ -184,30 +191,41 @@ async def _clear(
         gaps = [
             gap for gap in status.gaps if consumer in {None, consumer_of_group(outbox, gap.group)}
         ]
+        checks = await target.postroom.store.loss_checks()
+        lost[target.postroom] = {
+            one.consumer: one.lost
+            for one in checks
+            if one.lost and consumer in {None, one.consumer}
+        }
         return Sources(target.postroom, target.consumers), gaps
 
     readings = await targets.each(read)
     # A group that several outboxes share has the same gaps in each.
     gaps = list(dict.fromkeys(gap for _, own in readings.values() for gap in own))
-    count = sum(gap.count for gap in gaps)
-    if gaps and not as_json:
+    losses = [pair for counts in lost.values() for pair in counts.items()]
+    # The same messages can be both a gap and a loss.
+    count = max(sum(gap.count for gap in gaps), sum(number for _, number in losses))
+    if count and not as_json:
         rows = [[gap.group, gap.topic, gap.log, gap.count] for gap in gaps]
+        rows += [[name, "", "kept in the outbox", number] for name, number in losses]
         print_wide_table(["group", "topic", "where", "messages"], rows)
-    is_applied = bool(gaps) and not dry_run
+    is_applied = bool(count) and not dry_run
     if is_applied:
         confirm(f"Stop reporting {counted(count, 'deleted message')}?", yes=yes)
 
         async def write(postroom: Postroom) -> None:
             sources, own = readings[postroom.name or "" if targets.many else ""]
             await clear_gaps(await sources.open(), own, actor=actor())
+            for name in lost[postroom]:
+                await give_up(postroom.store, name, actor=actor())
 
-        await targets.in_turn(write, [name for name, (_, own) in readings.items() if own])
+        await targets.in_turn(write, list(readings))
     if as_json:
         print_json({"gaps": list(map(asdict, gaps)), "cleared": count if is_applied else 0})
     elif is_applied:
         echo(f"cleared the gaps of {counted(count, 'message')}")
     else:
-        eprint("nothing was changed" if gaps else "there is no gap to clear")
+        eprint("nothing was changed" if count else "there is no gap to clear")
 
 
 def _checked(reports: Reports) -> set[str]:
@@ -251,9 +269,12 @@ def _print(reports: Reports, listed: list[tuple[str, MissingMessage]]) -> None:
     undecided = {
         name: sum(row[name] for row in document["consumers"]) for name in ("in_flight", "unknown")
     }
+    known = sum(report.listed for report in reports.values())
+    none = "no loss is certain" if any(undecided.values()) else "none missing"
+    verdict = f"{missing} missing" if missing else none
     echo(
-        f"{counted(document['sent'], 'sent message')}: {missing or 'none'} missing"
-        + (f", of which --limit lists {len(listed)}" if len(listed) < missing else "")
+        f"{counted(document['sent'], 'sent message')}: {verdict}"
+        + (f", of which --limit lists {len(listed)}" if len(listed) < known else "")
         + "".join(f"; {n} {name.replace('_', ' ')}" for name, n in undecided.items() if n)
         + (f"; nothing was compared for {unchecked}" if unchecked else "")
         + (f"; not compared before the prune cutoff {format_time(cutoff)}" if cutoff else "")

@@ -11,12 +11,13 @@ which nothing else can write.
 import asyncio
 import math
 import time
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass, replace
 from weakref import WeakSet
 
 from postroom._internal.clock import aligned
 from postroom._long_attempts import LONG, RunningHandler
-from postroom.broker import SubscriptionFacts
+from postroom.broker import Delivery, SubscriptionFacts
 from postroom.connections.idle import IDLE_SECONDS, handler_pools
 from postroom.consumer.attempts.pausing import PausingMessages
 from postroom.consumer.attempts.request import Attempt
@@ -62,10 +63,12 @@ class RunningAttempts:
         self.long_after = min(stalled_after(options), LONG)
         """Seconds after which an attempt is listed, and other keys stop waiting for it."""
         self.are_recorded = False
-        """Whether the store has the tables for heartbeats."""
+        """Whether the store is usable for heartbeats."""
         self.is_stopping = False
         self.deliveries: object = None
         """What the current subscription iterates over."""
+        self.held: Callable[[], Sequence[Delivery]] = tuple
+        """Returns the unfinished deliveries of the current subscription."""
         self.tick = max(min(options.lease.total_seconds() / 15, 1), 0.05)
         """Seconds between two looks at the attempts."""
         self.turns = process_turns()

@@ -179,7 +179,9 @@ def facts_of(delivery: Delivery) -> DeliveryFacts:
 
 def is_revoked(delivery: Delivery) -> bool:
     """Return whether the broker has given the delivery's partition to another process."""
-    return facts_of(delivery).is_revoked
+    # Not through `facts_of`, because each message asks several times.
+    original = delivery.facts.subject if isinstance(delivery, IdentifiedDelivery) else delivery
+    return getattr(original, "is_revoked", False)
 
 
 def delivery_count(delivery: Delivery) -> int | None:

@@ -180,6 +180,7 @@ class Subscription:
             watching = asyncio.create_task(self._watch(worker))
             binding = asyncio.create_task(self._keep_bound(checks))
             self._running.deliveries = deliveries
+            self._running.held = lambda: [*self._unidentified, *worker.pending()]
             following = asyncio.create_task(self._follow_operator())
             pausing = asyncio.create_task(self._wait_in_place(worker, stop))
             try:
@@ -207,6 +208,7 @@ class Subscription:
                 if stop.is_set() and not self._may_redeliver_running():
                     await worker.end()
                 self._state.is_left = stop.is_set()
+                self._running.held = tuple
 
     async def _add_unidentified(
         self, delivery: Delivery, identified: Delivery, worker: _Worker

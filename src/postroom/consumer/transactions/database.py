@@ -374,9 +374,8 @@ class ConsumerDatabase:
         except Exception as error:
             if outage(error) is not None or caused_by_server(error):
                 raise
-            # A consumer without `versions` works without access to that table.
             problem = "its retention is not recorded, so a shorter one may apply: "
-            fix = "grant select, insert and update on postroom_version to the role of `begin`"
+            fix = "grant select, insert and update on postroom_retention to the role of `begin`"
             self._observers.emit(warning(options.name, problem + reason_of(error), fix))
 
     async def _enable_fence(self) -> None:

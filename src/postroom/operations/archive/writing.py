@@ -1,7 +1,7 @@
 """Move old sent rows to the archive: write a file, sync it, then delete exactly its rows."""
 
 import asyncio
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Container
 from dataclasses import replace
 from datetime import datetime
 from pathlib import Path
@@ -22,9 +22,15 @@ _UNREADABLE = Notice(code="not_archived", message="rows that cannot be read whol
 
 
 async def archive_sent(
-    sources: Sources, database: Database, archive: Path, *, before: datetime, actor: str
+    sources: Sources,
+    database: Database,
+    archive: Path,
+    *,
+    before: datetime,
+    kept: Container[int],
+    actor: str,
 ) -> int:
-    """Return the number of deleted rows. After a crash, some are in two files."""
+    """Return the number of deleted rows; `kept` stay. After a crash, some are in two files."""
     store = database.store
     folder = folder_of(archive, sources.postroom.name, database.owner)
     lines: dict[int, bytes] = {}
@@ -37,6 +43,8 @@ async def archive_sent(
         return await store.prune_rows([*lines, *sensitive], before=before, actor=actor)
 
     async for row, position in _old_rows(database.store, before):
+        if row.seq in kept:
+            continue
         if row.unreadable:
             sources.warnings.append(_UNREADABLE)
             continue

@@ -18,14 +18,16 @@ from postroom._internal.arguments import check_arguments
 from postroom._internal.clock import LONGEST, span
 from postroom.app import Postroom
 from postroom.checks.backlog import DrainCheck
+from postroom.checks.finding import CONSUMER_PATH
 from postroom.checks.published import VerifyingDesk
 from postroom.consumer import Consumer
 from postroom.desk.desk import longer_retentions
+from postroom.desk.losses import last_copies
 from postroom.errors import InvalidOperation
 from postroom.operations.archive.writing import archive_sent
 from postroom.operations.changes.execute import checked_actor
 from postroom.operations.changes.guard import enforce, prune_risk
-from postroom.operations.notices import Notice
+from postroom.operations.notices import Notice, counted
 from postroom.operations.sources import Database, Sources
 from postroom.store import Store
 
@@ -106,10 +108,12 @@ class Prune:
         app, store = self._postroom, database.store
         drain_check = DrainCheck(app.store, app.routes, app.brokers)
         desk = VerifyingDesk(store, None, drain_check, actor=actor, observers=app.observers)
+        desk.inboxes = {consumer.name: consumer.store for consumer in sources.consumers}
+        copies = None
         if self._archive is not None and before is not None and not dry_run:
-            age = None
+            age, copies = None, await last_copies(store, before, desk.inboxes)
             archived = await archive_sent(
-                sources, database, self._archive, before=before, actor=actor
+                sources, database, self._archive, before=before, kept=copies.seqs, actor=actor
             )
         if by_retention:
             sent, inbox = await desk.prune_old(sent=age, inbox=kept.inbox, dry_run=dry_run)
@@ -126,6 +130,13 @@ class Prune:
             )
         if before is not None:
             await _note_unconfirmed(sources, store, before, dry_run=dry_run)
+        for name, count in sorted((copies or desk.kept).counts.items()):
+            text = (
+                f"kept {counted(count, 'old message')} that consumer {name} may still need; "
+                f"`postroom reconcile {CONSUMER_PATH} --from {name}` compares them, and "
+                f"`postroom retire {name}` removes a consumer that no longer exists"
+            )
+            sources.note("not_handled", text)
         return sent + archived, inbox
 
     async def _inbox_cutoffs(

@@ -12,6 +12,7 @@ from postroom.app.wiring import resources_of
 from postroom.broker import Broker, HasDeadLetters
 from postroom.checks.takeovers import Takeover, covers, unfinished_takeovers
 from postroom.consumer import Consumer
+from postroom.desk.losses import Ledger
 from postroom.errors import ListingUnavailable
 from postroom.message import Entry, Message, State
 from postroom.operations.dead.sources import BrokerSource
@@ -26,6 +27,7 @@ from postroom.operations.reconcile.model import ConsumerBalance
 from postroom.operations.selection import scan_rows
 from postroom.operations.sources import Sources
 from postroom.store import Query, inbox_route
+from postroom.store.consumers import INBOX_PRECISION, consumer_record
 from postroom.store.reconciling import SentRow
 
 _CONNECTOR_LAG = timedelta(minutes=5)
@@ -39,11 +41,24 @@ class Account:
     """Counts the messages with a known outcome, and keeps the others as candidates."""
 
     def __init__(
-        self, sources: Sources, consumer: Consumer, histories: Sequence[AuditHistory], now: datetime
+        self,
+        sources: Sources,
+        consumer: Consumer,
+        histories: Sequence[AuditHistory],
+        now: datetime,
+        *,
+        backfill: bool | None = True,
     ) -> None:
-        """`histories` are those of the consumer's database and of the outbox."""
+        """`histories` are those of the consumer's database and of the outbox.
+
+        `backfill` also expects the messages from before its subscriptions; None stands for True if
+        the consumer has never run.
+        """
+        self._backfill = backfill
         self.name = consumer.name
         self.candidates = Candidates(consumer.name)
+        self.unidentified = 0
+        """How many messages are certain to be missing, although it is unknown which."""
         self._sources = sources
         self._consumer = consumer
         self._home = sources.inbox(consumer.name)
@@ -51,7 +66,6 @@ class Account:
         self._now = now
         self._counts: Counter[str] = Counter()
         self._unknown: Counter[str] = Counter()
-        self._first_arrived: int | None = None
         self._takeovers: Sequence[Takeover] | None = None
         self._by_former: Counter[str] = Counter()
         """By a former consumer of its types: the messages that it has handled."""
@@ -90,6 +104,29 @@ class Account:
                 return
         self._unknown[_DOWN] += len(expected)
 
+    async def _leave_out_unsubscribed(self) -> None:
+        """Remove the candidates that were sent while the consumer had no handler for them."""
+        if not self.candidates or self._backfill:
+            return
+        store = self._home.store
+        record = await consumer_record(store, self.name)
+        if not record.subscriptions or (self._backfill is None and not record.handled_types()):
+            return
+        ahead = await store.now() - await self._sources.main.store.now()
+        ahead = ahead if abs(ahead) > INBOX_PRECISION else timedelta(0)  # less is the queries' time
+        count = 0
+        for page in self.candidates.pages():
+            count += self.candidates.remove(
+                one.id for one in page if not record.subscribed_to(one.type, one.sent_at + ahead)
+            )
+        self._counts[_NOT_SUBSCRIBED] += count
+        if count:
+            self._warn(
+                "before_subscription",
+                f"{counted(count, 'message')} left out, because its database has no record that "
+                "it had their handler when they were sent",
+            )
+
     async def _handled_by_former(self, rows: Sequence[SentRow]) -> set[str]:
         """Return the ids that took effect before their handler passed to this consumer."""
         sources, handled = self._sources, set[str]()
@@ -110,14 +147,6 @@ class Account:
                 handled |= own
         return handled
 
-    async def note_left_out(self, rows: Sequence[SentRow]) -> None:
-        """Messages outside the selection can be the broker's backlog."""
-        if self.candidates and not self._home.down:
-            rows = list(filter(self.can_check, rows))
-            with self._sources.tolerating(self._home):
-                absent = await self._home.store.unmarked(self.name, [row.id for row in rows])
-                self.candidates.add([row for row in rows if row.id in absent], is_selected=False)
-
     def _sort(self, rows: Sequence[SentRow], absent: Collection[str]) -> None:
         arrived = [row for row in rows if row.id not in absent]
         # A discarded stored message leaves an inbox row too.
@@ -136,8 +165,6 @@ class Account:
             in_flight=len(rows) - len(arrived) - len(unrecorded),
         )
         self.candidates.add(unrecorded)
-        if arrived and self._first_arrived is None:
-            self._first_arrived = arrived[0].seq
 
     async def close(self, *, include_in_flight: bool) -> ConsumerBalance:
         """Explain as many candidates as possible; those that remain are missing."""
@@ -146,7 +173,6 @@ class Account:
             with self._sources.tolerating(self._home):
                 await self._find_overtaken(order)
                 await self._explain(include_in_flight=include_in_flight)
-                self.candidates.remove_unselected()
                 await self._check_repair_order(order)
         if self._home.down:
             self._give_up(_DOWN)
@@ -159,15 +185,9 @@ class Account:
                 f"skips; run `postroom move {former} {self.name}` or, to handle them anew, "
                 f"`postroom retire {former} --force`, or resume {self.name} when it waits",
             )
-        if early := self.candidates.count_before(self._first_arrived or 2**63 - 1):
-            self._warn(
-                "before_first_record",
-                f"no handled message precedes {counted(early, 'missing message')} in this "
-                "comparison; check whether the consumer was deployed after they were sent",
-            )
         return ConsumerBalance(
             consumer=self.name,
-            missing=len(self.candidates),
+            missing=len(self.candidates) + self.unidentified,
             unknown=self._unknown.total(),
             **self._counts,
         )
@@ -250,6 +270,8 @@ class Account:
         )
         problem = None
         await self._recheck()
+        async for lost in Ledger(self._sources.main.store, self._home.store, self.name).lost():
+            self.candidates.note_lost(lost)
         if self.candidates and broker is not None:
             problem = "its broker is unreachable"
             with self._sources.tolerating(self._consumer.broker or ""):
@@ -262,21 +284,30 @@ class Account:
         for history in self._histories:
             await history.update()
             counts["discarded"] += candidates.remove(history.discarded[self.name])
-        limit = len(candidates) if backlog.is_busy else backlog.size
-        limit = 0 if include_in_flight else limit
-        if waiting := candidates.remove_newest(limit, sent_since=backlog.sent_since):
-            counts["in_flight"] += waiting
-            self._warn("backlog", "its backlog may hide missing messages until it has caught up")
-        if backlog.is_paused_in_place and candidates and not include_in_flight:
-            self._warn(
-                "backlog", "missing messages may be unacknowledged deliveries of its paused workers"
-            )
         # After the lookups, so that it covers a prune that ran beside them.
         pruned_before = await self._histories[0].pruned_before(self._sources, self._consumer)
         self._unknown["their ids may be pruned"] += candidates.remove_due_before(pruned_before)
         counts["expired"] += candidates.remove_expired(to_micros(self._now))
+        await self._leave_out_unsubscribed()
         if problem is not None:
             self._give_up(problem)
+        elif not include_in_flight and (backlog.size or backlog.is_open_ended):
+            self._leave_to_broker(backlog)
+
+    def _leave_to_broker(self, backlog: InFlight) -> None:
+        """Keep only the candidates that cannot be in the backlog; no broker lists the others."""
+        undecided = self.candidates.remove_sent_since(backlog.sent_since)
+        if not backlog.is_open_ended:
+            self.unidentified = max(undecided - backlog.size, 0)
+        self._counts["in_flight"] += undecided - self.unidentified
+        if self.unidentified:
+            self._warn(
+                "backlog",
+                f"its backlog is too small for the {undecided} messages that it lacks, so at least "
+                f"{self.unidentified} are missing; which ones shows when it has caught up",
+            )
+        elif undecided:
+            self._warn("backlog", "its backlog may hide missing messages until it has caught up")
 
     async def _ask_broker(self, broker: Broker, *, include_in_flight: bool) -> InFlight:
         consumer, candidates = self._consumer, self.candidates
@@ -347,7 +378,7 @@ class Account:
         return states
 
     def _give_up(self, reason: str) -> None:
-        self._unknown[reason] += self.candidates.remove_newest(len(self.candidates))
+        self._unknown[reason] += self.candidates.remove_sent_since(0)
 
     def _warn(self, code: str, text: str) -> None:
         self._sources.warn(code, f"consumer {self.name}: {text}")

@@ -16,14 +16,11 @@ _SCHEMA = """
 pragma journal_mode = off;
 create table candidate (
     seq integer primary key, id, route, key, type, topic, created_at, deliver_at, expires_at,
-    sent_at, due_at, is_selected, rank, overtaken_by
+    sent_at, due_at, rank, overtaken_by, is_lost
 );
 create index by_id on candidate (id);
 create index by_key on candidate (key, overtaken_by, rank);
 create index by_rank on candidate (rank);
-create table removed as select 0 as selected;
-create trigger count_removed after delete on candidate when old.is_selected
-begin update removed set selected = selected + 1; end;
 """
 
 
@@ -41,13 +38,13 @@ class MissingMessage:
 
 
 class Candidates:
-    """The methods that remove messages return how many selected ones; times are microseconds."""
+    """The methods that remove messages return how many; times are microseconds."""
 
     def __init__(self, consumer: str) -> None:
         self.order_warnings: list[Notice] = []
         """What a repair of these messages must report."""
         self._consumer = consumer
-        self._count = self._removed_selected = 0
+        self._count = 0
         self._file = sqlite3.connect("", check_same_thread=False)  # deleted when it is closed
         self._file.executescript(_SCHEMA)
         weakref.finalize(self, self._file.close)
@@ -56,12 +53,12 @@ class Candidates:
         """Return the number of messages."""
         return self._count
 
-    def add(self, rows: Sequence[SentRow], *, is_selected: bool = True) -> None:
-        """Add messages; those outside the selection only take their share of a backlog."""
+    def add(self, rows: Sequence[SentRow]) -> None:
+        """Add messages."""
         self._count += len(rows)
         self._file.executemany(
-            "insert into candidate values (?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, null)",
-            ((*row, row.due_at, is_selected, row.seq) for row in rows),
+            "insert into candidate values (?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, null, 0)",
+            ((*row, row.due_at, row.seq) for row in rows),
         )
 
     def __contains__(self, message_id: str) -> bool:
@@ -103,6 +100,11 @@ class Candidates:
         sql = "select 1 from candidate where key = ? and rank < ? and overtaken_by is null"
         return self._file.execute(sql, [row.key, row.rank]).fetchone() is not None
 
+    def note_lost(self, rows: Iterable[SentRow]) -> None:
+        """Record that a running process has proven these lost; no backlog or prune hides them."""
+        sql = "update candidate set is_lost = 1 where seq = ?"
+        self._file.executemany(sql, ([row.seq] for row in rows))
+
     def remove(self, ids: Iterable[str], *, arrived: bool = False) -> int:
         """Remove these messages; if they have `arrived`, they overtake earlier ones."""
         rows = [{"id": message_id} for message_id in ids]
@@ -114,35 +116,24 @@ class Candidates:
         )
         return self._removed(self._file.executemany("delete from candidate where id = :id", rows))
 
-    def remove_unselected(self) -> None:
-        """Remove those outside the selection."""
-        self._removed(self._file.execute("delete from candidate where not is_selected"))
-
     def remove_due_before(self, moment: int) -> int:
         """Remove those that may have been published for the first time before then."""
-        return self._removed(self._file.execute("delete from candidate where due_at < ?", [moment]))
+        sql = "delete from candidate where due_at < ? and not is_lost"
+        return self._removed(self._file.execute(sql, [moment]))
 
     def remove_expired(self, now: int) -> int:
         """Remove those that have expired."""
         sql = "delete from candidate where expires_at <= ?"
         return self._removed(self._file.execute(sql, [now]))
 
-    def remove_newest(self, limit: int, *, sent_since: int = 0) -> int:
-        """Remove those that are the most likely to be still in a queue."""
-        sql = (
-            "delete from candidate where seq in (select seq from candidate where sent_at >= ? "
-            "order by overtaken_by is not null, sent_at desc, seq desc limit ?)"
-        )
-        return self._removed(self._file.execute(sql, [sent_since, limit]))
+    def remove_sent_since(self, moment: int) -> int:
+        """Remove those that were sent since then, unless they are known to be lost."""
+        sql = "delete from candidate where sent_at >= ? and not is_lost"
+        return self._removed(self._file.execute(sql, [moment]))
 
     def count_overtaken(self) -> int:
         """Count those that a later message of their key has overtaken."""
         return int(self._file.execute("select count(overtaken_by) from candidate").fetchone()[0])
-
-    def count_before(self, seq: int) -> int:
-        """Count those that precede this row."""
-        sql = "select count(*) from candidate where seq < ?"
-        return int(self._file.execute(sql, [seq]).fetchone()[0])
 
     def pages(self, size: int = _PAGE) -> Iterator[list[MissingMessage]]:
         """Yield the messages in their original order; the caller may remove some in between."""
@@ -166,8 +157,6 @@ class Candidates:
             ]
 
     def _removed(self, cursor: sqlite3.Cursor) -> int:
-        self._count -= max(cursor.rowcount, 0)
-        before = self._removed_selected
-        after: int = self._file.execute("select selected from removed").fetchone()[0]
-        self._removed_selected = after
-        return after - before
+        count = max(cursor.rowcount, 0)
+        self._count -= count
+        return count

@@ -30,6 +30,7 @@ async def compare(
     progress: Progress | None,
     *,
     include_in_flight: bool = False,
+    backfill: bool = False,
 ) -> Reconciliation:
     """Read the outbox once, with one page in memory."""
     consumers = _chosen(sources, selection.consumer)
@@ -38,7 +39,13 @@ async def compare(
     histories = {database: AuditHistory(database.store) for database in sources.databases}
     await sources.each(lambda database: histories[database].update())
     accounts = [
-        Account(sources, consumer, [histories[home] for home in (inbox, sources.main)], now)
+        Account(
+            sources,
+            consumer,
+            [histories[home] for home in (inbox, sources.main)],
+            now,
+            backfill=backfill or (None if selection.consumer else False),
+        )
         for consumer in consumers
         for inbox in [sources.inbox(consumer.name)]
     ]
@@ -50,10 +57,6 @@ async def compare(
             for account in accounts:
                 group.create_task(account.add(rows))
         await old_topics.add(rows)
-        if len(rows) < len(page):
-            left_out = set(page).difference(rows)
-            for account in accounts:
-                await account.note_left_out(sorted(left_out))
         position, sent = page[-1].seq + 1, sent + len(rows)
         if progress is not None:
             progress(sent, min((position - seqs.start) / len(seqs), 1))

@@ -30,11 +30,9 @@ class InFlight:
 
     size: int
     sent_since: int = 0
-    is_busy: bool = False
-    """Whether candidates kept arriving, or a handler holds up deliveries that are not counted."""
+    is_open_ended: bool = False
+    """Whether candidates kept arriving, or workers may hold deliveries that are not counted."""
     has_dead: bool = False
-    is_paused_in_place: bool = False
-    """Whether a worker that an operator has paused may hold deliveries that are not counted."""
 
 
 async def watch_backlog(
@@ -66,13 +64,13 @@ async def watch_backlog(
         arrived_at = now if len(candidates) < before else arrived_at
         if now - arrived_at >= quiet:
             stalls = {} if is_counted else await read_stalls(inbox, [consumer.name])
-            backlog.is_busy = any(stalls.get(consumer.name, ()))
+            backlog.is_open_ended = any(stalls.get(consumer.name, ()))
             if not is_counted and any(queue.consumers for queue in queues):
                 pauses = await pauses_by_route(inbox)
-                backlog.is_paused_in_place = inbox_route(consumer.name) in pauses
+                backlog.is_open_ended |= inbox_route(consumer.name) in pauses
             return backlog
         if arrived_at - began >= _MAX_WAITS * quiet:
-            backlog.is_busy = True
+            backlog.is_open_ended = True
             return backlog
         await asyncio.sleep(_POLL)
 

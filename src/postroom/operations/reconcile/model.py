@@ -55,6 +55,11 @@ class Reconciliation:
         """The number of missing messages of all consumers."""
         return sum(balance.missing for balance in self.consumers)
 
+    @property
+    def listed(self) -> int:
+        """How many of them `messages` yields; a backlog can hide which ones the others are."""
+        return sum(map(len, self._candidates.values()))
+
     def messages(self) -> Iterator[MissingMessage]:
         """Yield the missing messages by consumer, in the outbox's order, from a temporary file."""
         for candidates in self._candidates.values():

@@ -16,6 +16,7 @@ from postroom._internal.clock import to_micros
 from postroom.chain import OUTBOX
 from postroom.consumer import Consumer
 from postroom.consumer.derived import deliveries_pass_stored
+from postroom.desk.losses import Ledger
 from postroom.message import Entry, Message
 from postroom.operations.changes.change import Plan
 from postroom.operations.changes.execute import announce
@@ -77,6 +78,7 @@ class RepairPlan(Plan):
         for page in missing.pages(_BATCH):
             messages = await self._messages(page)
             yield await store.redeliver(consumer.name, messages, actor=actor)
+        await Ledger(outbox, store, consumer.name).forget_arrived(complete=True)
         await Account(self.sources, consumer, histories, now).warn_of_new_arrivals(missing)
 
     async def _messages(self, page: Sequence[MissingMessage]) -> list[Message]:

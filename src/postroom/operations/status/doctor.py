@@ -38,7 +38,7 @@ from postroom.operations.old_topics import unsent_to_old_topics
 from postroom.operations.passive import can_browse, ping
 from postroom.operations.shared_groups import shared_groups
 from postroom.operations.sources import Database, Sources
-from postroom.operations.status import advice, skips, upgrade
+from postroom.operations.status import advice, losses, skips, upgrade
 from postroom.operations.status.gaps import NOT_CHECKED
 from postroom.operations.status.health import unconsumed_queues
 from postroom.operations.status.problems import ProblemCode, StatusNotice
@@ -150,7 +150,7 @@ def _as_finding(notice: Notice) -> Finding | None:
         return Finding(about="status", problem=notice.message, severity="warning")
     if notice.code == ProblemCode.SERVER_CHANGED:
         return Finding(about="store", problem=notice.message, severity="warning")
-    if notice.code in (advice.CODE, skips.CODE, NOT_CHECKED):
+    if notice.code in (advice.CODE, skips.CODE, NOT_CHECKED, losses.NOT_CHECKED):
         return Finding(about="status", problem=notice.message, severity="note")
     return None
 

@@ -61,6 +61,7 @@ from postroom.operations.status.gaps import (
     gap_notices,
     unchecked_notices,
 )
+from postroom.operations.status.losses import loss_findings, loss_notices
 from postroom.operations.status.model import (
     BrokerStatus,
     ConsumerStatus,
@@ -354,6 +355,7 @@ class StatusReader:
             route for route in sorted({*stats.counts, *paused_routes}) if consumer_of(route) is None
         ]
         connector = await replication_status(store, postroom.routes) if is_main else None
+        checks = await store.loss_checks() if is_main else ()
         failovers = await failover_notices(store, database.owner)
         unread_gaps = await self._read_gaps(postroom, database)
         local = [given for given in sources.consumers if sources.inbox(given.name) is database]
@@ -382,9 +384,14 @@ class StatusReader:
             ),
             consumers=tuple(inboxes),
             brokers=(),
-            warnings=(*health.replication_notices(postroom, connector), *failovers, *unread_gaps),
+            warnings=(
+                *health.replication_notices(postroom, connector),
+                *loss_notices(checks),
+                *failovers,
+                *unread_gaps,
+            ),
             replication=connector,
-            findings=tuple(filter(None, [*probes, *unsafe, *unscheduled])),
+            findings=tuple(filter(None, [*probes, *unsafe, *unscheduled, *loss_findings(checks)])),
             schedules=schedules,
             periodic=periodic,
         )

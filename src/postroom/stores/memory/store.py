@@ -34,7 +34,7 @@ from postroom.store.failover import PAUSE_ACTOR, PAUSE_REASON, ServerRecord, unr
 from postroom.store.lane import Lane, Lease, Load, Pause, PauseCause
 from postroom.store.moving import ConsumerTables
 from postroom.store.outcome import Settled
-from postroom.store.reconciling import SentRow
+from postroom.store.reconciling import LossCheck, SentRow
 from postroom.store.reserved_rows import all_workers
 from postroom.store.tasks import ScheduleRecord, hooks_of, skip_detail
 from postroom.store.waits import running_in, with_error
@@ -342,6 +342,41 @@ class MemoryStore(MemoryBrowsing):
         query = Query(states=[State.SENT], after_seq=first_seq - 1)
         return list(map(SentRow.of, await self.find(query, limit=limit)))
 
+    async def sent_during(self, since: int, until: int, *, limit: int) -> Sequence[SentRow]:
+        """Return the first rows sent from `since` to before `until`, by that time."""
+        rows = [row for row in await self.sent_rows(1, limit=2**31) if since <= row.sent_at < until]
+        return sorted(rows, key=lambda row: row.sent_at)[:limit]
+
+    async def loss_checks(self) -> Sequence[LossCheck]:
+        """Return the checks by consumer."""
+        return [
+            replace(check, lost=len(await self.lost_rows(name, after_seq=0, limit=2**31)))
+            for name, check in sorted(self._tables.loss_checks.items())
+        ]
+
+    async def save_loss_check(
+        self, check: LossCheck, *, previous: int | None, lost: Sequence[int] = ()
+    ) -> bool:
+        """Write the check and its new losses, unless another process has written first."""
+        with self._mutex:
+            stored = self._tables.loss_checks.get(check.consumer)
+            if is_current := (stored and stored.checked_at) == previous:
+                self._tables.loss_checks[check.consumer] = check
+                self._tables.losses.update((check.consumer, seq) for seq in lost)
+        return is_current
+
+    async def lost_rows(self, consumer: str, *, after_seq: int, limit: int) -> Sequence[SentRow]:
+        """Return the next rows that the consumer has lost."""
+        with self._mutex:
+            seqs = sorted(seq for name, seq in self._tables.losses if name == consumer)
+            rows = filter(None, (self._tables.outbox.get(seq) for seq in seqs if seq > after_seq))
+            return [SentRow.of(row) for row in rows if row.state is State.SENT][:limit]
+
+    async def forget_losses(self, consumer: str, seqs: Sequence[int]) -> None:
+        """Delete the records of these losses."""
+        with self._mutex:
+            self._tables.losses -= {(consumer, seq) for seq in seqs}
+
     async def ordered_rows(self, query: Query, *, limit: int) -> Sequence[SentRow]:
         """Return the matching rows that are neither scheduled nor dead, in `seq` order."""
         states = set(State) - {State.SCHEDULED, State.DEAD}
@@ -573,7 +608,9 @@ class MemoryStore(MemoryBrowsing):
         """Return the latest cutoffs of the prunes that have deleted something."""
         return self._tables.pruned
 
-    async def prune_rows(self, seqs: Sequence[int], *, before: datetime, actor: str) -> int:
+    async def prune_rows(
+        self, seqs: Sequence[int], *, before: datetime, actor: str, archived: bool = True
+    ) -> int:
         """Delete these rows if they were sent before then, and the failures of that age."""
         with self._mutex:
             rows = filter(None, map(self._tables.outbox.get, set(seqs)))
@@ -585,8 +622,9 @@ class MemoryStore(MemoryBrowsing):
             self._tables.prune_failures(before)
             if old:
                 self._tables.record_prune(before, {})
+            if old and archived:
                 self._tables.pruned = replace(self._tables.pruned, has_archive=True)
-            detail = f"sent before {before.isoformat()}, archived"
+            detail = f"sent before {before.isoformat()}" + (", archived" if archived else "")
             return self._acted("prune", actor, detail, len(old), dry_run=False)
 
     async def restore(self, rows: Sequence[Entry], *, actor: str) -> int:

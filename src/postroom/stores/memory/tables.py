@@ -15,6 +15,7 @@ from postroom.store.consumers import ConsumerRecord
 from postroom.store.failover import CommitsLostError, HandledOn, OtherServerError, ServerRecord
 from postroom.store.lane import Lane, Pause, lane_of
 from postroom.store.outcome import Dead, Outcome, Retry, Sent
+from postroom.store.reconciling import LossCheck
 from postroom.store.tasks import ScheduleRecord
 from postroom.store.waits import IDENTIFIED_AGAIN, running_in, with_error
 from postroom.store.workers import HandOver
@@ -72,6 +73,9 @@ class Tables:
         self.consumers: dict[str, ConsumerRecord] = {}
         self.pauses: dict[str, Pause] = {}
         self.pruned = Pruned()
+        self.loss_checks: dict[str, LossCheck] = {}
+        self.losses: set[tuple[str, int]] = set()
+        """The consumer and seq of each lost message."""
         self.retentions: dict[str, timedelta] = {}
         self.reserved_until: dict[str, int] = {}
         """By consumer: the time of the last token of its rate limit."""

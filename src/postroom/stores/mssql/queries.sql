@@ -986,3 +986,9 @@ where not exists (
     select 1 from postroom_version as known
     where known.key_hash = given.digest and known.consumer = :consumer
 );
+
+-- name: sent-during
+select top (:limit) {next-sent};
+
+-- name: lost-rows
+select top (:limit) {next-lost};

@@ -933,3 +933,6 @@ order by process.command = 'Sleep', process.time limit 3;
 select attr_value from performance_schema.session_connect_attrs
 where processlist_id = :session and attr_name in ('program_name', '_client_name')
 order by attr_name = 'program_name' desc limit 1;
+
+-- name: entries-by-state
+postroom_outbox as entry force index (by_state);

@@ -1,4 +1,4 @@
-"""Delete the rows that were archived, and add rows from an archive."""
+"""Delete chosen sent rows, and add rows from an archive."""
 
 from collections.abc import Sequence
 
@@ -12,13 +12,16 @@ from postroom.stores.sql.dialect import Transaction
 BATCH = 1000
 
 
-async def delete_sent(tx: Transaction, seqs: Sequence[int], cutoffs: Cutoffs) -> int:
+async def delete_sent(
+    tx: Transaction, seqs: Sequence[int], cutoffs: Cutoffs, *, archived: bool
+) -> int:
     """Delete those of the rows that are still old and sent."""
     before, horizon = micros(cutoffs.sent_before), cutoffs.horizon
     if count := await tx.change("prune-rows", seqs=list(seqs), before=before, horizon=horizon):
-        for subject in ("archived", "sent"):
+        for subject in ("archived", "sent") if archived else ("sent",):
             await retention.record_cutoff(tx, subject, "", before)
-        await admin.record(tx, "prune", cutoffs.actor, f"{cutoffs.detail}, archived", count)
+        detail = cutoffs.detail + (", archived" if archived else "")
+        await admin.record(tx, "prune", cutoffs.actor, detail, count)
     return count
 
 

@@ -33,7 +33,7 @@ from postroom.store.erasing import KeyRow, Subject, Trace
 from postroom.store.finding_work import NewRow
 from postroom.store.lane import Lane, Lease, Load, Pause, PauseCause, lane_of
 from postroom.store.outcome import Settled
-from postroom.store.reconciling import SentRow
+from postroom.store.reconciling import LossCheck, SentRow
 from postroom.store.reserved_rows import all_workers
 from postroom.store.statement import Row
 from postroom.store.tasks import ScheduleRecord, hooks_of, skip_detail
@@ -56,6 +56,7 @@ from postroom.stores.sql import (
     browsing,
     history,
     leases,
+    losses,
     migrations,
     pauses,
     positions,
@@ -470,7 +471,9 @@ class SqlStore(SqlWriter):
     async def _after_pruning_sent(self, before: datetime) -> None:
         """Report old rows that were kept; a store with external routes overrides this."""
 
-    async def prune_rows(self, seqs: Sequence[int], *, before: datetime, actor: str) -> int:
+    async def prune_rows(
+        self, seqs: Sequence[int], *, before: datetime, actor: str, archived: bool = True
+    ) -> int:
         """Delete these rows if they were sent before then, and the failures of that age."""
         from postroom.stores.sql import archiving  # noqa: PLC0415 - not for a put
 
@@ -479,7 +482,10 @@ class SqlStore(SqlWriter):
         deleted, size = 0, archiving.BATCH
         for start in range(0, len(seqs), size):
             delete = partial(
-                archiving.delete_sent, seqs=seqs[start : start + size], cutoffs=cutoffs
+                archiving.delete_sent,
+                seqs=seqs[start : start + size],
+                cutoffs=cutoffs,
+                archived=archived,
             )
             deleted += await self._prune_batch(delete)
         await self._prune_in_steps(cutoffs, retention.of_failures(before), size)
@@ -582,6 +588,32 @@ class SqlStore(SqlWriter):
         """Return the sent rows from this seq on, in order."""
         rows = await self._rows("sent-rows", admin=True, first_seq=first_seq, limit=limit)
         return list(map(SentRow._make, rows))
+
+    async def sent_during(self, since: int, until: int, *, limit: int) -> Sequence[SentRow]:
+        """Return the first rows sent from `since` to before `until`, by that time."""
+        rows = await self._rows("sent-during", admin=True, since=since, until=until, limit=limit)
+        return list(map(SentRow._make, rows))
+
+    async def loss_checks(self) -> Sequence[LossCheck]:
+        """Return the checks by consumer."""
+        return await self._dialect.read(losses.read, admin=True)
+
+    async def save_loss_check(
+        self, check: LossCheck, *, previous: int | None, lost: Sequence[int] = ()
+    ) -> bool:
+        """Write the check and its new losses, unless another process has written first."""
+        return await self._dialect.write(lambda tx: losses.save(tx, check, previous, lost))
+
+    async def lost_rows(self, consumer: str, *, after_seq: int, limit: int) -> Sequence[SentRow]:
+        """Return the next rows that the consumer has lost."""
+        rows = await self._rows(
+            "lost-rows", admin=True, consumer=consumer, after=after_seq, limit=limit
+        )
+        return list(map(SentRow._make, rows))
+
+    async def forget_losses(self, consumer: str, seqs: Sequence[int]) -> None:
+        """Delete the records of these losses."""
+        await self._dialect.write(lambda tx: losses.forget(tx, consumer, seqs), admin=True)
 
     async def ordered_rows(self, query: Query, *, limit: int) -> Sequence[SentRow]:
         """Return the matching rows that are neither scheduled nor dead, in `seq` order."""

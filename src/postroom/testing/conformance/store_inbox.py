@@ -1,6 +1,7 @@
 """Test a consumer's records: handled ids, handler starts, and versions."""
 
 import asyncio
+from dataclasses import replace
 from functools import partial
 
 import pytest
@@ -8,7 +9,7 @@ import pytest
 from postroom.message import State
 from postroom.store import Kept, Query, inbox_route
 from postroom.store.outcome import Dead, Retry
-from postroom.store.reconciling import SentRow
+from postroom.store.reconciling import LossCheck, SentRow
 from postroom.testing.conformance.stage import ALL, SECOND, Stage, StoreHooks, message, sent
 
 STORED = {
@@ -60,6 +61,33 @@ class InboxTests(StoreHooks):
         (new, *_) = await stage.lease()
 
         assert [await stage.run(store.owned(lane)) for lane in (old, new)] == [0, 1]
+
+    async def test_a_loss_lasts_until_it_is_forgotten_or_its_row_is_gone(
+        self, stage: Stage
+    ) -> None:
+        store, lanes = stage.store, await stage.lease()
+        for name in "abc":
+            await stage.put(message(name))
+            await stage.send_all(lanes)
+            stage.clock.advance(1)
+        a, b, c = map(SentRow.of, await stage.rows(State.SENT))
+        assert list(await store.sent_during(a.sent_at, c.sent_at, limit=9)) == [a, b]
+        assert list(await store.sent_during(b.sent_at, c.sent_at + 1, limit=1)) == [b]
+        first = LossCheck(consumer="zoë", shares_database=True, checked_until=None, checked_at=1)
+        second = replace(first, checked_until=3, checked_at=2, drained_until=4, unchecked="ü")
+
+        assert await store.save_loss_check(first, previous=None)
+        assert not await store.save_loss_check(second, previous=None, lost=[a.seq])
+        assert not await store.save_loss_check(second, previous=9, lost=[a.seq])
+        assert list(await store.loss_checks()) == [first]
+        assert await store.save_loss_check(second, previous=1, lost=[a.seq, b.seq, c.seq])
+
+        assert list(await store.loss_checks()) == [replace(second, lost=3)]
+        assert list(await store.lost_rows("zoë", after_seq=a.seq, limit=1)) == [b]
+        await store.forget_losses("zoë", [a.seq])
+        await store.prune_rows([b.seq], before=stage.clock.now(), actor="ada", archived=False)
+        assert list(await store.lost_rows("zoë", after_seq=0, limit=9)) == [c]
+        assert not (await store.pruned()).has_archive
 
     async def test_sent_rows_are_read_in_pages(self, stage: Stage) -> None:
         store = stage.store

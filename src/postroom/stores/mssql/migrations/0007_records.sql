@@ -93,6 +93,24 @@ create table postroom_prune (
     constraint postroom_prune_pk primary key (subject, consumer)
 );
 
+-- How far the sent rows were compared with each consumer's inbox; null if they cannot be.
+create table postroom_loss_check (
+    consumer varbinary(255) not null,
+    shares_database tinyint not null,
+    checked_until bigint null,
+    checked_at bigint not null,
+    drained_until bigint null,
+    unchecked varbinary(max) not null,
+    constraint postroom_loss_check_pk primary key (consumer)
+);
+
+-- The sent rows that a consumer has lost. No prune deletes them.
+create table postroom_loss (
+    consumer varbinary(255) not null,
+    seq bigint not null,
+    constraint postroom_loss_pk primary key (consumer, seq)
+);
+
 -- How long a consumer's inbox rows must stay, for whoever prunes.
 create table postroom_retention (
     consumer varbinary(255) not null,

@@ -132,6 +132,24 @@ create table if not exists postroom_prune (
     primary key (subject, consumer)
 ) engine = InnoDB;
 
+-- How far the sent rows were compared with each consumer's inbox; null if they cannot be.
+create table if not exists postroom_loss_check (
+    consumer varbinary(255) not null,
+    shares_database tinyint not null,
+    checked_until bigint,
+    checked_at bigint not null,
+    drained_until bigint,
+    unchecked longtext not null,
+    primary key (consumer)
+) engine = InnoDB charset = utf8mb4 collate = utf8mb4_bin;
+
+-- The sent rows that a consumer has lost. No prune deletes them.
+create table if not exists postroom_loss (
+    consumer varbinary(255) not null,
+    seq bigint not null,
+    primary key (consumer, seq)
+) engine = InnoDB charset = utf8mb4 collate = utf8mb4_bin;
+
 -- How long a consumer's inbox rows must stay, for whoever prunes.
 create table if not exists postroom_retention (
     consumer varbinary(255) not null,

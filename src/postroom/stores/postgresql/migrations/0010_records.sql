@@ -115,6 +115,24 @@ create table postroom_prune (
     primary key (subject, consumer)
 );
 
+-- How far the sent rows were compared with each consumer's inbox; null if they cannot be.
+create table postroom_loss_check (
+    consumer text collate "C" not null,
+    shares_database smallint not null,
+    checked_until bigint,
+    checked_at bigint not null,
+    drained_until bigint,
+    unchecked text not null,
+    primary key (consumer)
+);
+
+-- The sent rows that a consumer has lost. No prune deletes them.
+create table postroom_loss (
+    consumer text collate "C" not null,
+    seq bigint not null,
+    primary key (consumer, seq)
+);
+
 -- How long a consumer's inbox rows must stay, for whoever prunes.
 create table postroom_retention (
     consumer text collate "C" primary key,
@@ -132,6 +150,7 @@ do $postroom$
 declare
     records regclass[] := array[
         'postroom_gap', 'postroom_consumer', 'postroom_subscription', 'postroom_move',
+        'postroom_loss_check', 'postroom_loss',
         'postroom_pause', 'postroom_prune', 'postroom_retention', 'postroom_rate_limit'
     ];
     needed record;

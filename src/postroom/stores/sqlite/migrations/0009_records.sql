@@ -94,6 +94,24 @@ create table postroom_prune (
     primary key (subject, consumer)
 ) without rowid;
 
+-- How far the sent rows were compared with each consumer's inbox; null if they cannot be.
+create table postroom_loss_check (
+    consumer text not null,
+    shares_database integer not null,
+    checked_until integer,
+    checked_at integer not null,
+    drained_until integer,
+    unchecked text not null,
+    primary key (consumer)
+) without rowid;
+
+-- The sent rows that a consumer has lost. No prune deletes them.
+create table postroom_loss (
+    consumer text not null,
+    seq integer not null,
+    primary key (consumer, seq)
+) without rowid;
+
 -- How long a consumer's inbox rows must stay, for whoever prunes.
 create table postroom_retention (
     consumer text not null primary key,

@@ -1,0 +1,295 @@
+"""Running processes find lost messages by default, and no prune deletes their last copy."""
+
+import asyncio
+import threading
+from contextlib import asynccontextmanager
+from datetime import UTC, datetime, timedelta
+
+import pytest
+
+from postroom import Message, Postroom, ids
+from postroom.app import loss_watch
+from postroom.app.wiring import resources_of
+from postroom.consumer import heartbeat
+from postroom.desk import losses
+from postroom.message import SENSITIVE
+from postroom.operations import Operations, Selection
+from postroom.operations.reconcile import in_flight
+from postroom.operations.status.losses import give_up
+from tests.support.postgresql import database
+from tests.support.servers import needed, postgresql_servers
+from tests.support.waiting import until
+from tests.system.matrix.site import pairs, site
+from tests.system.matrix.worker import CONSUMER
+
+__all__ = ["site"]
+
+NOW = timedelta(0)
+OTHER_BROKERS = ("rabbitmq", "kafka", "nats", "redis", "servicebus", "sqs")
+each_broker = pytest.mark.parametrize(
+    "site", pairs(*(f"sqlite-{name}" for name in OTHER_BROKERS)), indirect=True
+)
+
+
+@pytest.fixture(autouse=True)
+def quick_rounds(monkeypatch):
+    for name in ("ROUND", "_OVERDUE"):
+        monkeypatch.setattr(loss_watch, name, timedelta(milliseconds=20))
+    monkeypatch.setattr("postroom.app.runner.ROUND", timedelta(milliseconds=20))
+    monkeypatch.setattr(losses, "_PAGE", 7)
+    monkeypatch.setattr(heartbeat, "_ACTIVE", 0.1)
+    monkeypatch.setattr(heartbeat, "_IDLE", 0.1)
+    monkeypatch.setattr("postroom.brokers.sqs.broker._COUNT_LAG", timedelta(seconds=1))
+    for name in ("_QUIET", "WATCH", "_POLL"):
+        monkeypatch.setattr(in_flight, name, 0.01)
+
+
+class Shop:
+    def __init__(self, app, topic, **options):
+        self.app, self.topic, self.operations = app, topic, Operations(app)
+        self.billed, self.may_bill = [], threading.Event()
+        self.may_bill.set()
+        inbox = options.pop("inbox", True)
+        self.billing = app.consumer(CONSUMER, lease="2s", **options)
+
+        @self.billing.on(topic, inbox=inbox)
+        def bill(message):
+            self.may_bill.wait(60)
+            self.billed.append(int(message.payload))
+
+    async def send(self, *numbers, **fields):
+        fields = {"type": self.topic, "topic": self.topic, "key": "k", **fields}
+        with self.app.begin() as session:
+            for number in numbers:
+                self.app.put(session, Message(payload=b"%d" % number, **fields))
+        relay = self.app.relay()
+        while not (await relay.step()).idle:
+            pass
+        await relay.leave()
+
+    async def handle(self, *numbers):
+        async with self.app.running_consumer(self.billing):
+            await self.send(*numbers)
+            await until(lambda: set(numbers) <= set(self.billed))
+
+    async def lose(self, *numbers):
+        """As in a purge, the broker has confirmed them and no longer has them."""
+        await self.send(*numbers)
+        async with self.app.broker.subscribe([self.topic], group=CONSUMER, prefetch=50) as received:
+            for _ in numbers:
+                await (await anext(received)).ack()
+
+    async def lost(self):
+        findings = (await self.operations.status()).findings
+        return [one.problem for one in findings if one.code == "messages_lost"]
+
+    async def prune(self, **options):
+        prune = self.operations.prune(sent_older_than=NOW, **options)
+        preview, result = await prune.preview(), await prune.apply(actor="ada")
+        assert preview.sent == result.sent
+        return result
+
+    async def check(self, rounds=3):
+        watch = loss_watch.LossWatch(resources_of(self.app), self.billing, self.app.broker)
+        for _ in range(rounds):
+            await asyncio.sleep(loss_watch.ROUND.total_seconds() * 1.5)
+            await watch.check()
+
+
+@asynccontextmanager
+async def opened(folder, store=None, broker=None, topic="order", **options):
+    store, broker = store or f"sqlite:///{folder}/shop.db", broker or f"sqlite:///{folder}/queue.db"
+    async with Postroom.from_url(store, broker=broker) as app:
+        await app.store.migrate()
+        yield Shop(app, topic, **options)
+
+
+@pytest.fixture
+async def shop(tmp_path):
+    async with opened(tmp_path) as shop:
+        await shop.handle(0)
+        yield shop
+
+
+@pytest.fixture(params=needed(postgresql_servers(), "PostgreSQL"))
+def server_store(request):
+    with database(request.param.url) as url:
+        yield url
+
+
+async def check_a_purge(shop):
+    await shop.lose(*range(1, 44))
+    assert (await shop.prune()).sent == 1, "they are kept before any process has looked"
+
+    async with shop.app.running_consumer(shop.billing):
+        await shop.send(44, 45)
+        await until(lambda: 45 in shop.billed)
+
+        async def is_reported():
+            return [text[:30] for text in await shop.lost()] == ["43 sent messages never reached"]
+
+        await until(is_reported, within=30)
+        pruned = await shop.prune()
+        report = await shop.operations.reconcile()
+        await shop.operations.repair(report).apply(actor="ada")
+        assert await shop.lost() == []
+        await until(lambda: len(shop.billed) == 46)
+
+    assert (pruned.sent, report.missing) == (2, 43)
+    assert "kept 43 old messages" in pruned.warnings[0].message
+    assert sorted(shop.billed) == list(range(46))
+    assert (await shop.prune()).sent == 43
+
+
+async def test_a_purge_is_a_problem_and_its_messages_outlast_a_prune(shop):
+    await check_a_purge(shop)
+
+
+@pytest.mark.soak
+@each_broker
+async def test_a_purge_on_each_broker(site, server_store, tmp_path):
+    async with opened(tmp_path, server_store, site.place.url, site.place.topic) as shop:
+        await shop.handle(0)
+        await check_a_purge(shop)
+
+
+@pytest.mark.soak
+@each_broker
+async def test_deliveries_that_a_slow_worker_holds_are_no_loss(site, server_store, tmp_path):
+    async with opened(tmp_path, server_store, site.place.url, site.place.topic) as shop:
+        await shop.handle(0)
+        shop.may_bill.clear()
+        async with shop.app.running_consumer(shop.billing):
+            await shop.send(1, 2, 3)
+            await shop.check(rounds=50)
+            assert await shop.lost() == []
+            shop.may_bill.set()
+            await until(lambda: len(shop.billed) == 4)
+
+
+async def test_a_relay_finds_the_losses_of_a_consumer_that_is_stopped(shop):
+    await shop.lose(1)
+
+    async with shop.app.running_relay():
+        await until(shop.lost)
+
+
+async def test_a_backlog_an_expiry_and_other_messages_are_no_loss(shop):
+    await shop.lose(1)
+    soon = datetime.now(UTC) + timedelta(seconds=600)
+    await shop.send(2, expires_at=soon)
+    await shop.send(3, headers={SENSITIVE: "true"})
+    await shop.send(4, type="refund", topic="refund")
+    with shop.app.begin() as session:
+        session.connection().exec_driver_sql(
+            "update postroom_outbox set expires_at = 1 where payload = cast('1' as blob)"
+        )
+
+    await shop.check()
+
+    assert await shop.lost() == []
+    assert (await shop.prune()).sent == 3, "only the one in the backlog stays"
+    await shop.handle(5)
+    assert shop.billed == [0, 2, 3, 5]
+
+
+async def test_a_loss_ends_if_its_message_arrives_or_is_given_up(shop):
+    await shop.lose(1, 2)
+    await shop.check()
+    (first, _) = await shop.app.store.lost_rows(CONSUMER, after_seq=0, limit=9)
+
+    late = Message(id=first.id, type=shop.topic, topic=shop.topic, key="k", payload=b"1")
+    await shop.app.broker.publish([late], timeout=timedelta(seconds=30))
+    async with shop.app.running_consumer(shop.billing):
+        await until(lambda: 1 in shop.billed)
+    await shop.check(rounds=1)
+    assert [text[:14] for text in await shop.lost()] == ["1 sent message"]
+    assert (await shop.prune()).sent == 2
+
+    await give_up(shop.app.store, CONSUMER, actor="ada")
+    await shop.check()
+    assert (await shop.lost(), (await shop.prune()).sent) == ([], 1)
+
+
+async def test_a_loss_can_be_repaired_behind_a_backlog_and_after_its_ids_were_pruned(
+    shop, tmp_path
+):
+    await shop.lose(1)
+    await shop.check()
+    await shop.handle(2)
+    await shop.prune(inbox_older_than=NOW, allow_duplicates=True, archive=tmp_path / "archive")
+    await shop.send(3)
+    await shop.check()
+
+    report = await shop.operations.reconcile(Selection(consumer=CONSUMER))
+    await shop.operations.repair(report).apply(actor="ada")
+    await shop.handle(4)
+
+    assert sorted(shop.billed) == [0, 1, 2, 3, 4]
+
+
+@pytest.mark.parametrize(
+    ("options", "reason"),
+    [
+        ({"inbox": False}, "inbox=False"),
+        ({"ids": ids.joined(ids.own, ids.topic())}, "it sets `ids`"),
+    ],
+)
+async def test_what_cannot_be_checked_is_shown_and_holds_no_prune_back(tmp_path, options, reason):
+    async with opened(tmp_path, **options) as shop:
+        await shop.handle(0)
+        await shop.lose(1)
+        await shop.check()
+
+        status = await shop.operations.status()
+
+        (note,) = [one for one in status.warnings if one.code == "losses_not_checked"]
+        assert reason in note.message
+        assert (await shop.lost(), (await shop.prune()).sent) == ([], 2)
+
+
+async def test_an_idle_round_writes_nothing(shop):
+    await shop.check()
+    before = await shop.app.store.loss_checks()
+
+    await shop.check()
+
+    assert await shop.app.store.loss_checks() == before
+
+
+async def test_a_repair_delivers_nothing_from_before_a_handler(shop):
+    await shop.send(1, 2, type="signup", topic="signup")
+    async with shop.app.broker.subscribe(["signup"], group=CONSUMER, prefetch=1) as received:
+        for _ in range(2):  # only the embedded broker keeps them for a later subscriber
+            await (await anext(received)).ack()
+    later = Postroom.from_url(shop.app.settings.store, broker=shop.app.settings.broker)
+    async with later:
+        shop = Shop(later, shop.topic)
+        shop.billing.on("signup")(lambda _: None)
+        await shop.handle(3)
+
+        report = await shop.operations.reconcile()
+        backfill = await shop.operations.reconcile(backfill=True)
+
+    assert (report.missing, report.consumers[0].not_subscribed, backfill.missing) == (0, 2, 2)
+    assert "before_subscription" in [notice.code for notice in report.warnings]
+
+
+async def test_a_loss_in_a_backlog_is_counted_but_not_guessed(shop):
+    await shop.send(1, key="a")
+    await shop.send(2, key="b")
+    await shop.send(3, key="c")
+    async with shop.app.broker.subscribe([shop.topic], group=CONSUMER, prefetch=3) as received:
+        deliveries = [await anext(received) for _ in range(3)]
+        await deliveries[1].ack()
+
+    report = await shop.operations.reconcile()
+    await shop.operations.repair(report).apply(actor="ada")
+
+    assert (report.missing, list(report.messages())) == (1, [])
+    assert (await shop.operations.reconcile()).missing == 1
+    await shop.handle(5)
+    await until(lambda: {1, 3} <= set(shop.billed))
+    await shop.operations.repair(await shop.operations.reconcile()).apply(actor="ada")
+    await shop.handle(4)
+    assert sorted(shop.billed) == [0, 1, 2, 3, 4, 5]
