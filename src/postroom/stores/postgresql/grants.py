@@ -16,6 +16,9 @@ RELAY = {
 WORKER = {
     "worker": "select, insert, update, delete",
     "cancel": "select, delete",
+    "consumer": "select, insert, delete",
+    "subscription": "select, insert, delete",
+    "move": "select",
 }
 
 
