@@ -179,9 +179,10 @@ async def test_stored_messages_keep_their_order_when_a_proxy_hides_a_failover(
 
 
 @pytest.mark.soak
+@pytest.mark.parametrize("options", [{}, {"on_failover": "pause"}], ids=["default", "pause"])
 @pytest.mark.parametrize("mode", ["direct", "store-first", "broker"])
-async def test_a_consumer_that_pauses_itself_is_repaired_in_order(cluster, mode):
-    async with Service(cluster.url, is_local=False, mode=mode, on_failover="pause") as service:
+async def test_a_consumer_that_pauses_itself_is_repaired_in_order(cluster, mode, options):
+    async with Service(cluster.url, is_local=False, mode=mode, **options) as service:
         await service.put(1, 2)
         relay = service.app.relay()
         while not (await relay.step()).idle:
@@ -202,6 +203,27 @@ async def test_a_consumer_that_pauses_itself_is_repaired_in_order(cluster, mode)
             await until(partial(service.has_handled, 3))
 
         assert cluster.effects() == [1, 2, 3]
+
+
+@pytest.mark.soak
+async def test_without_a_lost_commit_neither_a_restart_nor_a_failover_pauses(cluster):
+    async with Service(cluster.url, is_local=False) as service:
+        app, consumer = service.app, service.consumer
+        async with app.running_relay(), app.running_consumer(consumer):
+            await service.put(1)
+            await until(partial(service.has_handled, 1))
+            await asyncio.to_thread(cluster.old.stop)
+            await asyncio.to_thread(cluster.old.start)
+            await service.put(2)
+            await until(partial(service.has_handled, 2))
+            await cluster.copy()
+            cluster.lead_to(cluster.new)
+            cluster.proxy.reset()
+            await service.put(3)
+            await until(partial(service.has_handled, 3))
+
+        assert cluster.effects() == [1, 2, 3]
+        assert not any(isinstance(event, events.OperatorPaused) for event in service.events)
 
 
 @pytest.mark.soak

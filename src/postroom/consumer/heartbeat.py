@@ -31,7 +31,7 @@ from postroom.consumer.concurrency import runs_in_sequence, slot_count
 from postroom.consumer.failures import CancelledByRequest, reason_of, warning
 from postroom.consumer.skip_advice import ENOUGH, Advice, skip_advice
 from postroom.consumer.type_history import type_histories
-from postroom.errors import StoreUnavailable
+from postroom.errors import StoreError, StoreUnavailable
 from postroom.store import Store
 from postroom.store.workers import RunningAttempt, TypeHistory, Worker, fingerprint
 
@@ -68,6 +68,7 @@ class Heartbeat:
         self._stats = parts.running.stats
         self._skips = parts.skips
         self._rules = parts.rules
+        self._fence = parts.database.fence
         self._adopted: set[str] = set()
         """The ended workers whose counts it has taken over, until their records are deleted."""
         self._history: Sequence[TypeHistory] = ()
@@ -121,12 +122,18 @@ class Heartbeat:
         attempts = running.long(), self._awaiting_turn()
         pausing = running.pausing.current(running.attempts)
         activity = running.is_stopping, running.is_standing_by, pausing
-        return attempts, activity, cancellations.digest, cancellations.in_flight()
+        checked_server = self._fence.lost_commits.checked_server
+        return attempts, activity, checked_server, cancellations.digest, cancellations.in_flight()
 
     async def send_last(self) -> None:
         """Record the stop; after a failed heartbeat, try only if counts would be lost."""
         if self._running.are_recorded and not (self._has_failed and self._skips.is_empty):
             await self._beat("stopped", _SHORT_TIMEOUT)
+            # Peers trust a clean stop, but this one may have been recorded after a failover.
+            with suppress(StoreError, TimeoutError):
+                async with asyncio.timeout(_TIMEOUT):
+                    if self._fence.server is not None and not self._has_failed:
+                        await self._fence.check()
         self._peers_at = 0
         await self._advise(1)
 
@@ -300,6 +307,7 @@ class Heartbeat:
             subscriptions=self._subscriptions,
             pausing=[pausing.describe(message_id, moment) for message_id in pausing_ids],
             finished_until_at=moment(self._finished_until()),
+            checked_server=self._fence.lost_commits.checked_server,
             delays_starts=options.rate_limit is not None or options.mode == "broker",
         )
 

@@ -55,7 +55,7 @@ class ConsumerArguments(TypedDict, total=False):
     retry: RetryPolicy
     errors: Mapping[type[BaseException], Action]
     on_dead: Literal["continue", "park"]
-    on_failover: Literal["continue", "pause"]
+    on_failover: Literal["check", "continue", "pause"]
     ordered: bool
     versions: IgnoreStale | ParkGaps | None
     concurrency: int | None
@@ -131,9 +131,10 @@ class ConsumerOptions:
     ordered: bool = True
     """With False, the messages of a key may be handled out of order, and several processes read at
     once wherever the broker allows it."""
-    on_failover: Literal["continue", "pause"] = "continue"
-    """With `pause`, the consumer pauses when its database's server changes, so that messages whose
-    effects were lost can be repaired before later ones of their keys are handled."""
+    on_failover: Literal["check", "continue", "pause"] = "check"
+    """What a change of its database's server does. A pause lets messages whose effects were lost be
+    repaired before later ones of their keys are handled. With `check`, a consumer with a broker
+    pauses unless its workers find their last messages on the new server; `pause` always pauses."""
     versions: IgnoreStale | ParkGaps | None = None
     """How message versions are checked; by default they are not. With `IgnoreStale`, a version must
     be higher than its key's last one, and with `ParkGaps` it must be the next one."""

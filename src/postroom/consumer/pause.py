@@ -6,13 +6,15 @@ from contextlib import asynccontextmanager
 
 from postroom._internal.tasks import task_group
 from postroom._observers import Observers
+from postroom.consumer.derived import deliveries_pass_stored
 from postroom.consumer.failures import warning
 from postroom.consumer.options import ConsumerOptions
 from postroom.errors import StoreError, StoreUnavailable
+from postroom.message import State
 from postroom.relay.pauses import PauseState
-from postroom.store import Pause, inbox_route
+from postroom.store import Pause, Query, inbox_route
 
-_FIX = "open its store, and let that role select from postroom_lane and postroom_schema"
+_FIX = "open its store, and let that role select from postroom_pause and postroom_schema"
 
 
 class ConsumerPause(PauseState):
@@ -21,8 +23,9 @@ class ConsumerPause(PauseState):
     def __init__(self, options: ConsumerOptions, observers: Observers) -> None:
         super().__init__(inbox_route(options.name), observers)
         self._options = options
-        self._unreadable = False
+        self.is_unreadable = False
         self._reading = asyncio.Lock()
+        self._awaits_repair = False
         self.paused = asyncio.Event()
         self.resumed = asyncio.Event()
         self.resumed.set()
@@ -36,6 +39,7 @@ class ConsumerPause(PauseState):
         else:
             self.paused.set()
             self.resumed.clear()
+            self._awaits_repair |= self.current.cause == "failover"
         return changed
 
     async def read(self) -> str | None:
@@ -44,7 +48,7 @@ class ConsumerPause(PauseState):
         try:
             async with self._reading:  # a slow, older result must not replace a newer one
                 self.update(await store.pauses())
-            self._unreadable = False
+            self.is_unreadable = False
         except StoreUnavailable as error:
             return error.reason
         except StoreError as error:
@@ -52,6 +56,18 @@ class ConsumerPause(PauseState):
                 return error.reason
             self._warn(error.reason, _FIX)
         return None
+
+    async def until_repaired(self) -> None:
+        """After a failover's pause, keep deliveries from overtaking the repaired messages."""
+        options = self._options
+        query = Query(route=inbox_route(options.name), states=[State.READY])
+        while self._awaits_repair and deliveries_pass_stored(options):
+            try:
+                self._awaits_repair = bool(await options.store.find(query, limit=1))
+            except StoreError as error:
+                self._awaits_repair = isinstance(error, StoreUnavailable)
+            if self._awaits_repair:
+                await asyncio.sleep(options.poll.total_seconds())
 
     @asynccontextmanager
     async def polling(self) -> AsyncIterator[None]:
@@ -70,7 +86,7 @@ class ConsumerPause(PauseState):
                 self._warn(reason, "it tries again by itself")
 
     def _warn(self, reason: str, fix: str) -> None:
-        if not self._unreadable:
-            self._unreadable = True
+        if not self.is_unreadable:
+            self.is_unreadable = True
             problem = f"it cannot see an operator's pause or resume: {reason}"
             self._observers.emit(warning(self._options.name, problem, fix))

@@ -24,15 +24,12 @@ class ServerWatch:
         *,
         lease: timedelta,
         consumer: str = RELAYS,
-        pause: bool = False,
     ) -> None:
-        """With `pause`, a change also pauses the consumer."""
         self.server: str | None = None
         self._store = store
         self._observers = observers
         self._lease = lease.total_seconds()
         self._consumer = consumer
-        self._pauses = pause
         self._is_in_doubt = False
         self._has_lost_commits = False
 
@@ -52,7 +49,8 @@ class ServerWatch:
             return
         previous = None
         if server is not None:
-            record = partial(self._store.record_server, self._consumer, server, pause=self._pauses)
+            pause = await self._must_pause(server)
+            record = partial(self._store.record_server, self._consumer, server, pause=pause)
             try:
                 previous = await record(previous=self.server)
                 if previous is None and self.server is not None and self._has_lost_commits:
@@ -66,6 +64,10 @@ class ServerWatch:
             self._observers.emit(Warned(about=about, problem=problem, cure=REPAIR))
         await self._switch_to(server)
         self._has_lost_commits = False
+
+    async def _must_pause(self, server: str) -> bool:  # noqa: ARG002 - for consumers
+        """Return whether a change to this server pauses the consumer."""
+        return False
 
     async def _switch_to(self, server: str | None) -> None:
         self.server = server

@@ -347,8 +347,8 @@ class Lifecycle(Protocol):
         """
         ...
 
-    async def server_records(self) -> Sequence[ServerRecord]:
-        """Return the servers of the relays and of all consumers."""
+    async def server_records(self, *, consumer: str | None = None) -> Sequence[ServerRecord]:
+        """Return the server of this consumer, or else those of the relays and of all consumers."""
         ...
 
 

@@ -9,8 +9,11 @@ from zlib import crc32
 
 LANES = 64
 """Lanes per route. Fixed, because writers in any language must agree with every relay."""
-type PauseCause = Literal["operator", "failover", "unfinished_move", "missing_move", "older_code"]
-"""`older_code` is a worker that has started with the handlers from before a move."""
+type PauseCause = Literal[
+    "operator", "failover", "unfinished_move", "missing_move", "older_code", "pruned_ids"
+]
+"""`older_code` is a worker that has started with the handlers from before a move, and `pruned_ids`
+a delivery that is older than the consumer's inbox."""
 
 
 @dataclass(frozen=True, slots=True, order=True)

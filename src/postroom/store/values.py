@@ -242,3 +242,5 @@ class Pruned:
     """Of ids and key versions, by consumer; the empty name stands for all consumers."""
     has_archive: bool = False
     """Whether a prune has written sent messages to an archive."""
+    accepted_at: Mapping[str, datetime] = field(default_factory=dict)
+    """By consumer: when its last pause with the cause `pruned_ids` was resumed."""

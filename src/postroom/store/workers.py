@@ -199,6 +199,8 @@ class Worker:
     """It holds no delivery that it had received by then."""
     delays_starts: bool = True
     """Whether due messages may wait for a rate limit or a broker's retry; True if unknown."""
+    checked_server: str | None = None
+    """After a failover: the new server, once it has found its last messages there."""
 
     @property
     def effect_count(self) -> int:

@@ -122,8 +122,9 @@ class NeutralStore:
         """Raise OtherServerError."""
         raise OtherServerError(f"the store is not connected to {server}")
 
-    async def server_records(self) -> Sequence[ServerRecord]:
+    async def server_records(self, *, consumer: str | None = None) -> Sequence[ServerRecord]:
         """Return none."""
+        del consumer
         return ()
 
     # Without a connector

@@ -41,7 +41,9 @@ class AttemptParts:
         self.active = ActiveTasks()
         self.versions = VersionTracker(options.store, options.name, options.versions)
         self.is_stepping = stepping
-        self.database = ConsumerDatabase(options, self.observers, stepping=stepping)
+        self.database = ConsumerDatabase(
+            options, self.observers, stepping=stepping, worker=self.name
+        )
         self.middleware = MiddlewareStack(options.name, options.handlers)
         stats = AttemptStats(options, self.observers, self.name, self.skips)
         self.running = RunningAttempts(options, stats)

@@ -162,6 +162,7 @@ class DeliveryProcessor:
             except LockTimeoutError:
                 outcome = Result.DONE if await self._store_batch(deliveries) else Split(0)
             if outcome is Result.DONE:
+                self._database.fence.note_committed(delivery.message for delivery in deliveries)
                 await self._acks.ack_all(deliveries)
         return outcome
 
@@ -260,6 +261,8 @@ class DeliveryProcessor:
             case Result():
                 self._failed_attempts.pop(message.id, None)
                 self._interrupted.pop(message.id, None)
+                if outcome is Result.DONE or outcome is Result.STORED:
+                    self._database.fence.note_committed((message,))
                 await self._acks.ack(delivery)
                 return outcome
             case Unavailable():

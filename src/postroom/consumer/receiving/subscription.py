@@ -23,6 +23,7 @@ from postroom.consumer.receiving.held import HeldDeliveries
 from postroom.consumer.receiving.identifier import Identifier
 from postroom.consumer.receiving.identity import identity_error
 from postroom.consumer.receiving.ordering import KeyScheduler
+from postroom.consumer.receiving.pruned_ids import PrunedIds
 from postroom.consumer.receiving.stalls import StallMonitor
 from postroom.errors import (
     BrokerUnavailable,
@@ -65,13 +66,14 @@ class Subscription:
         self._stalls = StallMonitor(parts, acks, self._held)
         self._catch_up = catch_up
         self._operator_pause = parts.database.pause
+        self._pruned_ids = PrunedIds(parts.options, parts.database.pause)
         self._clock = StoreClock(parts.options.clock)
         self._has_subscribed = False
         self._paused = False
         self._failures = 0
         """The pauses and failed probes since the consumer last made progress."""
         self._unidentified: list[Delivery] = []
-        """The delivery that waits for its rules, if any."""
+        """The delivery that waits for its rules or for the check of its age, if any."""
         self._ending = False
         """Whether the subscription has stopped receiving, and waits for its handlers."""
 
@@ -161,6 +163,8 @@ class Subscription:
         warnings = await checks.before_subscribing()
         while self._operator_pause.current:
             await self._wait_for_resume(broker)
+        await self._operator_pause.until_repaired()
+        self._pruned_ids.expire()
         prefetch = self._stalls.prefetch
         subscription = broker.subscribe(
             self._options.topics, group=self._options.group, prefetch=prefetch
@@ -191,6 +195,8 @@ class Subscription:
                         if identity_error(identified) is not None:
                             await self._add_unidentified(delivery, identified, worker)
                             continue
+                        if self._pruned_ids.needs_check(identified):
+                            await self._check_age(identified)
                         checks.received(identified.message)
                         worker.add(identified)
             finally:
@@ -209,6 +215,14 @@ class Subscription:
                     await worker.end()
                 self._state.is_left = stop.is_set()
                 self._running.held = tuple
+
+    async def _check_age(self, delivery: Delivery) -> None:
+        """Hold the delivery, and all later ones, until it cannot repeat an effect unnoticed."""
+        self._unidentified = [delivery]
+        while (reason := await self._pruned_ids.admit(delivery)) is not None:
+            self._state.pause(reason)
+            await asyncio.sleep(self._options.probe.delay(self._failures + 1).total_seconds())
+        self._unidentified = []
 
     async def _add_unidentified(
         self, delivery: Delivery, identified: Delivery, worker: _Worker
@@ -296,6 +310,7 @@ class Subscription:
                 self._report_recovery()
             while self._operator_pause.current:
                 await self._operator_pause.resumed.wait()
+            await self._operator_pause.until_repaired()
         finally:
             cancel_until_done(handing_over)
 

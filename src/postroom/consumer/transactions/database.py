@@ -123,6 +123,7 @@ class ConsumerDatabase:
         observers: Observers | None = None,
         *,
         stepping: bool = False,
+        worker: str = "",
     ) -> None:
         self._options = options
         self._observers = observers or Observers(options.observers)
@@ -131,7 +132,7 @@ class ConsumerDatabase:
         self.inbox = Inbox(options.store, options.name)
         self.locks = LockWaits(options, self._observers)
         self.pause = ConsumerPause(options, self._observers)
-        self.fence = ServerFence(options, self._observers, self.pause)
+        self.fence = ServerFence(options, self._observers, self.pause, worker)
         self.own_connection: AbstractAsyncContextManager[None] = (
             asyncio.Semaphore(_CALL_CONNECTIONS) if options.handlers.has_calls else nullcontext()
         )
@@ -215,7 +216,9 @@ class ConsumerDatabase:
         An error other than an outage is caused by the messages: the database rejected their values
         twice, and accepted those of a probe in between.
         """
-        return await self._try_twice(lambda: self.write(self._keep(rows)))
+        count = await self._try_twice(lambda: self.write(self._keep(rows)))
+        self.fence.note_committed(row.message for row in rows)
+        return count
 
     def _keep(self, rows: Sequence[Kept]) -> Statement:
         if orders_keyless(self._options):  # a lane is read in order, by one process
@@ -227,7 +230,9 @@ class ConsumerDatabase:
 
         The rows of `after` are stored first, in the same transaction, and are never reported.
         """
-        for kind in await self._try_twice(lambda: self._store_deliveries(rows, after)):
+        duplicates = await self._try_twice(lambda: self._store_deliveries(rows, after))
+        self.fence.note_committed(row.message for row in rows)
+        for kind in duplicates:
             message_id = rows[0].message.id if len(rows) == 1 else None
             event = events.Skipped(
                 consumer=self._options.name, reason="duplicate", type=kind, message_id=message_id

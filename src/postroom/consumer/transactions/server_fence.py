@@ -7,7 +7,7 @@ a server that has lost the previous one.
 import asyncio
 import math
 import time
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Iterable
 
 from postroom._internal.cache import BoundedCache
 from postroom._observers import Observers
@@ -21,8 +21,9 @@ from postroom.consumer.transactions.checks import (
     can_read_inbox,
     counts_on_primary,
 )
+from postroom.consumer.transactions.lost_commits import LostCommits
 from postroom.errors import StoreError, StoreUnavailable
-from postroom.message import Entry
+from postroom.message import Entry, Message
 from postroom.relay.server_watch import ServerWatch
 from postroom.store.failover import (
     PAUSE_REASON,
@@ -45,15 +46,11 @@ class ServerFence(ServerWatch):
     """Refuses transactions on any other server, until `check` has accepted the new one."""
 
     def __init__(
-        self, options: ConsumerOptions, observers: Observers, pause: ConsumerPause
+        self, options: ConsumerOptions, observers: Observers, pause: ConsumerPause, worker: str
     ) -> None:
-        super().__init__(
-            options.store,
-            observers,
-            lease=options.lease,
-            consumer=options.name,
-            pause=options.on_failover == "pause",
-        )
+        super().__init__(options.store, observers, lease=options.lease, consumer=options.name)
+        self.lost_commits = LostCommits(options, worker)
+        self._checks = options.on_failover == "check" and options.broker is not None
         self.is_enforced = False
         self.has_replica_reads = False
         """Whether `begin` was seen to read from a replica until its transaction has written."""
@@ -89,14 +86,27 @@ class ServerFence(ServerWatch):
         except StoreError:
             return None
 
+    def note_committed(self, messages: Iterable[Message]) -> None:
+        """Remember deliveries before they are acknowledged."""
+        if self._checks and self.is_enforced and self.server is not None:
+            self.lost_commits.note(messages)
+
+    async def _must_pause(self, server: str) -> bool:
+        if not self._checks:
+            return self._options.on_failover == "pause"
+        if self._pause.is_unreadable and self._options.mode == "broker":
+            return False  # no worker would see the pause
+        return self._has_lost_commits or await self.lost_commits.must_pause(server, self.server)
+
     async def _switch_to(self, server: str | None) -> None:
-        if self._pauses:
+        if self._options.on_failover == "pause" or (self._checks and server is not None):
             # No transaction may pass on the new server before this process knows of the pause.
             reason = await self._pause.read()
             if reason is not None:
                 raise StoreUnavailable(reason)
         if self.server is not None:
             self.on_change()
+            self.lost_commits.forget()
         self.server = server
 
     def note_refusal(self, error: OtherServerError | CommitsLostError) -> None:

@@ -2,7 +2,7 @@
 
 import threading
 from collections.abc import Callable, Collection, Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from datetime import datetime
 
 from postroom._internal.clock import from_micros, to_micros
@@ -138,6 +138,10 @@ class MemoryConsumerTables:
             for message_id in self._of(tables.starts, consumer):
                 del tables.starts[consumer, message_id]
             tables.retentions.pop(consumer, None)
+            cutoffs = {
+                name: at for name, at in tables.pruned.inbox_before.items() if name != consumer
+            }
+            tables.pruned = replace(tables.pruned, inbox_before=cutoffs)
             tables.reserved_until.pop(consumer, None)
             tables.server_records.pop(consumer, None)
             for name in (*workers, all_workers(consumer)):

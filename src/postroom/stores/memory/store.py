@@ -657,7 +657,11 @@ class MemoryStore(MemoryBrowsing):
     async def resume(self, route: str, *, actor: str, reason: str) -> bool:
         """Remove the route's pause; return False if it has none."""
         with self._mutex:
-            changed = self._tables.pauses.pop(route, None) is not None
+            pause, pruned = self._tables.pauses.pop(route, None), self._tables.pruned
+            if pause is not None and pause.cause == "pruned_ids":
+                accepted_at = {**pruned.accepted_at, consumer_of(route) or "": self._clock.now()}
+                self._tables.pruned = replace(pruned, accepted_at=accepted_at)
+            changed = pause is not None
             self._acted("resume", actor, pause_detail(route, reason), int(changed), dry_run=False)
         return changed
 
@@ -688,10 +692,11 @@ class MemoryStore(MemoryBrowsing):
             )
         return replaced or previous
 
-    async def server_records(self) -> Sequence[ServerRecord]:
+    async def server_records(self, *, consumer: str | None = None) -> Sequence[ServerRecord]:
         """Return the records of the relays and of all consumers."""
         with self._mutex:
-            return list(self._tables.server_records.values())
+            records = self._tables.server_records
+            return [records[name] for name in records if consumer in {None, name}]
 
     # Tasks
 

@@ -141,7 +141,13 @@ class SqlConsumerTables:
         """Delete the small records."""
 
         async def write(tx: Transaction) -> None:
-            for query in ("delete-starts", "delete-retention", "delete-bucket", "delete-server"):
+            for query in (
+                "delete-starts",
+                "delete-retention",
+                "delete-bucket",
+                "delete-cutoffs",
+                "delete-server",
+            ):
                 await tx.change(query, consumer=consumer)
 
         await self.dialect.write(write, admin=True)

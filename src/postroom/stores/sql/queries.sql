@@ -166,7 +166,7 @@ set previous = case when previous = server then :server else previous end, serve
 where consumer = :consumer;
 
 -- name: server-records
-select server, previous, since from postroom_server;
+select consumer, server, previous, since from postroom_server;
 
 -- name: schedules
 select name, consumer, expression, timezone, created_at, covered_until, last_tick, next_tick,
@@ -720,6 +720,9 @@ delete from postroom_retention where consumer = :consumer;
 
 -- name: delete-bucket
 delete from postroom_rate_limit where consumer = :consumer;
+
+-- name: delete-cutoffs
+delete from postroom_prune where consumer = :consumer;
 
 -- name: prune-cutoffs
 select subject, consumer, cutoff from postroom_prune;

@@ -136,6 +136,7 @@ async def pruned(tx: Transaction) -> Pruned:
         sent_before=cutoffs["sent"].get(""),
         inbox_before=cutoffs["inbox"],
         has_archive=bool(cutoffs["archived"]),
+        accepted_at=cutoffs["accepted"],
     )
 
 

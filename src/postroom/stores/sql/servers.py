@@ -46,9 +46,9 @@ class ServerStore(SqlStore):
 
         return await self._dialect.write(record)
 
-    async def server_records(self) -> Sequence[ServerRecord]:
+    async def server_records(self, *, consumer: str | None = None) -> Sequence[ServerRecord]:
         """Return the records of the relays and of all consumers."""
-        return await self._dialect.read(_records)
+        return await self._dialect.read(lambda tx: _records(tx, consumer))
 
     async def _require_commits(self, tx: Transaction, settled: Sequence[Settled]) -> None:
         await require_commits(tx, settled)
@@ -99,9 +99,13 @@ async def _update_record(
     return replaced
 
 
-async def _records(tx: Transaction) -> list[ServerRecord]:
+async def _records(tx: Transaction, consumer: str | None) -> list[ServerRecord]:
     rows = await tx.rows("server-records")
-    records = [ServerRecord(server, previous, nearest_moment(at)) for server, previous, at in rows]
+    records = [
+        ServerRecord(server, previous, nearest_moment(at))
+        for name, server, previous, at in rows
+        if consumer in {None, name}
+    ]
     for name in {record.server for record in records}:
         if await tx.value("was-server", server=name):
             current = await tx.value("server")
