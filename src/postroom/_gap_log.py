@@ -1,23 +1,20 @@
-"""Keep the gaps that a broker has shown, and their clearing, in the audit log.
+"""Keep the gaps that a broker has shown, and their clearing, in a store.
 
 A gap is a range of positions. Ranges are merged, so a loss counts once however many processes
 record it, and clearing one range leaves every later one open.
 """
 
-import json
 from collections import defaultdict
 from collections.abc import Collection, Iterable
-from contextlib import suppress
 from contextvars import ContextVar
 from dataclasses import asdict, replace
 
 from postroom._internal.patterns import matches_glob
 from postroom.broker import Gap
-from postroom.store import Store
-from postroom.store.audit_reader import AuditReader
+from postroom.store import GapRecord, Store
 
-RECORDED, CLEARED = "gap", "clear-gap"
-"""The actions of the audit records."""
+RECORDED, CLEARED = False, True
+"""The two kinds of record, as values of `is_cleared`."""
 
 accepted_losses: ContextVar[Collection[str]] = ContextVar("accepted_losses", default=())
 """The setting `health.accept_losses` of the `Postroom` that runs the current consumer."""
@@ -34,38 +31,24 @@ def is_accepted(topic: str, accept_losses: Collection[str]) -> bool:
     return all(matches_glob(accept_losses, name) for name in topic.split(", "))
 
 
-async def write_gap(store: Store, action: str, gap: Gap, *, actor: str) -> None:
-    """Add the audit record of a gap, or of its clearing."""
-    await store.record(action, actor=actor, detail=json.dumps(asdict(gap)), count=gap.count)
+async def write_gap(store: Store, is_cleared: bool, gap: Gap, *, actor: str) -> None:
+    """Record a gap, or its clearing."""
+    await store.record_gap(GapRecord(**asdict(gap), is_cleared=is_cleared), actor=actor)
 
 
 class GapLog:
-    """The gaps in one database's audit log."""
+    """The gaps in one database."""
 
     def __init__(self, store: Store) -> None:
         self.recorded: set[Gap] = set()
         self.cleared: set[Gap] = set()
-        self._audit = AuditReader(store)
+        self._store = store
 
     async def update(self) -> None:
-        """Read the new records. Raises StoreError."""
-        by_action = {RECORDED: self.recorded, CLEARED: self.cleared}
-        async for record in self._audit.new_records():
-            if record.action in by_action:
-                with suppress(ValueError, TypeError, KeyError):  # another program's record
-                    by_action[record.action].add(_parse(record.detail))
-
-
-def _parse(detail: str) -> Gap:
-    fields = json.loads(detail)
-    return Gap(
-        group=str(fields["group"]),
-        topic=str(fields["topic"]),
-        log=str(fields["log"]),
-        start=int(fields["start"]),
-        end=int(fields["end"]),
-        is_certain=bool(fields["is_certain"]),
-    )
+        """Read the records. Raises StoreError."""
+        for record in await self._store.gaps():
+            fields = record._asdict()
+            (self.cleared if fields.pop("is_cleared") else self.recorded).add(Gap(**fields))
 
 
 def open_gaps(gaps: Iterable[Gap], cleared: Iterable[Gap] = ()) -> list[Gap]:

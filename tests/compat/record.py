@@ -130,8 +130,6 @@ async def reserved(_tree):
         async with databases.migrated(database_server) as database, reserved_rows.filled(database):
             files[f"{database.flavor}-reserved.json"] = reserved_rows.read_rows(database)
             files[f"{database.flavor}-reserved.sql"] = database.dump()
-            if database_server == SQLITE:
-                files["sqlite-stalls.json"] = reserved_rows.read_stall_files(database.store.path)
     return files
 
 

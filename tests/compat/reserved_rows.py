@@ -1,24 +1,18 @@
 """Write the rows that have a reserved name or a parsed text, and read them with plain SQL.
 
-These are pauses, rate limits, retentions, stall reports, notes, prune cutoffs and heartbeats. No
+These are pauses, rate limits, retentions, notes, prune cutoffs and heartbeats. No
 migration describes them, so only a recording shows that their format has changed.
 """
 
-import asyncio
-import math
-from contextlib import asynccontextmanager, suppress
+from contextlib import asynccontextmanager
 from datetime import timedelta
-from pathlib import Path
-from unittest.mock import patch
 
 from postroom import SyncOutbox
 from postroom.connections import run
-from postroom.observe import stalls
 from postroom.observe.failures import notes_id
 from postroom.store import Failure, Kept
 from tests.compat import data
 from tests.compat.data import HOUR, START, message
-from tests.support.waiting import until
 
 END = START + 4 * HOUR
 """The time of the last write."""
@@ -27,14 +21,13 @@ PAUSES = {"default": "größere Wartung", "inbox:billing": ""}
 """The reason of each paused route."""
 RETENTION = timedelta(days=90)
 RATE = {"interval": timedelta(minutes=1), "burst": 1, "wanted": 1}
-STALL = stalls.Stall(pause_reason="die Börse ist zu", handler_seconds=42.5)
 NOTE = "HTTP 200 from Zürich"
 _QUERIES = {
     "pauses": "select * from {}postroom_pause order by route",
     "rate limits": "select * from {}postroom_rate_limit",
     "retentions": "select * from {}postroom_retention",
     "prunes": "select * from {}postroom_prune order by subject, consumer",
-    "stall reports and notes": "select * from {}postroom_failure order by number",
+    "notes": "select * from {}postroom_failure order by number",
     "audit log": "select * from {}postroom_audit order by number",
     "heartbeats": "select * from {}postroom_relay where lease > 0 order by name",
 }
@@ -67,24 +60,6 @@ async def _write_history(store, begin, clock):
 
 
 @asynccontextmanager
-async def _reporting_a_stall(store):
-    """A report is withdrawn when its process stops, so it exists only within the block."""
-
-    async def is_reported():
-        return await stalls.read_stalls(store, ["ledger"]) == {"ledger": STALL}
-
-    with patch.multiple(stalls, _TICK=0.01, _RENEWAL=math.inf, token_hex=lambda _: "0123abcd"):
-        reporting = asyncio.create_task(stalls.report_stalls(store, "ledger", lambda: STALL))
-        try:
-            await until(is_reported)
-            yield
-        finally:
-            reporting.cancel()
-            with suppress(asyncio.CancelledError):
-                await reporting
-
-
-@asynccontextmanager
 async def filled(database):
     """Within the block, the store has each kind of row, and a message behind each pause."""
     store, begin, clock = database.store, database.begin, database.clock
@@ -102,20 +77,8 @@ async def filled(database):
     note_id = notes_id(message("handled").id)
     note = Failure(message_id=note_id, route="inbox:billing", at=END, outcome="note", error=NOTE)
     await store.record_failures([note])
-    async with _reporting_a_stall(store):
-        yield
+    yield
 
 
 def read_rows(database):
     return database.read_rows(_QUERIES)
-
-
-def stall_folder(database):
-    """On SQLite, stall reports are files beside the database."""
-    return Path(f"{database}-stalls")
-
-
-def read_stall_files(database):
-    files = {path.name: path.read_text("utf-8") for path in stall_folder(database).iterdir()}
-    assert files
-    return files

@@ -17,10 +17,9 @@ from tests.compat.cases import each_database
 from tests.compat.data import HOUR, START, message, name_of, opened
 from tests.compat.recordings import (
     each_release_with_older_in_soak,
-    load,
     plain,
 )
-from tests.compat.reserved_rows import ACTOR, END, PAUSES, RATE, STALL
+from tests.compat.reserved_rows import ACTOR, END, PAUSES, RATE
 from tests.support.waiting import until
 
 pytestmark = each_database
@@ -30,10 +29,8 @@ pytestmark = each_database
 async def test_released_rows_apply(release, server):
     async with databases.restored(release, "reserved", server, now=END) as database:
         store, begin, clock = database.store, database.begin, database.clock
-        if database.flavor == "sqlite":
-            restore_stall_files(release, store.path)
 
-        await check_reports(store, begin)
+        await check_reports(database)
         await check_prune_cutoffs(store, begin)
         await check_pauses(store)
         await check_paused_route(store, clock)
@@ -43,22 +40,15 @@ async def test_released_rows_apply(release, server):
         await check_retention(store, begin)
 
 
-def restore_stall_files(release, path):
-    folder = reserved_rows.stall_folder(path)
-    folder.mkdir()
-    for name, text in load(release / "sqlite-stalls.json").items():
-        (folder / name).write_text(text, "utf-8")
-
-
 def operations_on(store, **retention):
     settings = Settings.from_mapping({"retention": retention}, environ={})
     return Operations(Postroom(settings, store=store, broker=MemoryBroker(), observers=[]))
 
 
-async def check_reports(store, begin):
-    operations = operations_on(store)
-    status = await operations.status(data.consumer("ledger", store, begin, []))
-    assert STALL.pause_reason in str(plain(status))
+async def check_reports(database):
+    """The process of the stall report has stopped, so only the note stays."""
+    operations = operations_on(database.store)
+    assert len(database.execute("select * from {}postroom_failure")) == 1
     timeline = await operations.timeline(message("handled").id)
     assert reserved_rows.NOTE in str(plain(timeline))
 

@@ -96,7 +96,10 @@ async def test_a_resume_accepts_the_old_messages_also_for_later_workers(shop):
 
 @pytest.mark.soak
 async def test_a_new_consumer_gets_the_old_messages(shop):
-    async with shop.running(GROUPS[1]):
-        await until(lambda: shop.total == 222)
+    await shop.create_group_again("$")
+    async with shop.running():
+        await shop.bill(1000)
+        async with shop.running(GROUPS[1]):
+            await until(lambda: shop.total == 2222)
 
     assert not await shop.app.store.pauses()

@@ -32,7 +32,7 @@ def test_the_columns_are_those_of_the_migrations() -> None:
 
 
 def test_reserved_ids_are_in_one_module_and_on_the_page() -> None:
-    module = SOURCE / "store/reserved_rows.py"
+    module = SOURCE / "store/reserved_ids.py"
     prefixes = RESERVED_ID.findall(module.read_text())
     users = [path for path in SOURCE.rglob("*.py") if RESERVED_ID.search(path.read_text())]
 

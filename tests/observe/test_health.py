@@ -275,23 +275,3 @@ async def test_an_address_in_use_is_refused() -> None:
         with pytest.raises(SettingsError, match="cannot listen at"):
             async with Health().served(url.removeprefix("http://")):
                 pass
-
-
-@pytest.mark.parametrize("began_before", [True, False])
-def test_a_long_call_does_not_keep_a_recovered_consumer_paused(began_before):
-    call = events.Handling(consumer="billing", message=MESSAGE, handler="export")
-    outage = (
-        events.ConsumerPaused(consumer="billing", error="gone", delay=SECONDS, stored=True),
-        events.ConsumerResumed(consumer="billing", stored=True),
-    )
-    watch = Watch(*LIFE, *[call] * began_before)
-    watch.after(1, *outage, *outage)
-    assert watch.health.stall("billing")[0] == "gone"
-    if not began_before:
-        watch.see(call)
-        other = Message(type="t", payload=b"")
-        watch.after(100, events.Committed(consumer="billing", message=other, seconds=1))
-
-    watch.after(100)
-
-    assert watch.health.stall("billing")[0] == ""

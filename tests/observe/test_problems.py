@@ -10,7 +10,6 @@ from postroom import Backoff, Postroom, RetryPolicy, Settings
 from postroom._observers import Observers
 from postroom.consumer.scheduler import Scheduler
 from postroom.observe.health import Health
-from postroom.observe.stalls import Stall
 from postroom.operations import Monitor, Operations
 from postroom.stores.memory import MemoryStore
 from postroom.testing.clock import ManualClock
@@ -111,21 +110,6 @@ async def test_an_idle_consumer_needs_a_worker_only_if_its_last_one_vanished(app
 
     await app.store.leave("worker")
     assert await reported(app) == set()
-
-
-@pytest.mark.parametrize(
-    ("minutes", "expected"), [(1, set()), (16, {"handler_slow,consumer=tasks"})]
-)
-async def test_a_slow_handler_that_blocks_the_heartbeat_is_a_live_worker(
-    app, scheduler, monkeypatch, minutes, expected
-):
-    async def read_stalls(_store, _consumers):
-        return {"tasks": Stall(handler_seconds=60 * minutes)}
-
-    monkeypatch.setattr("postroom.operations.status.reader.read_stalls", read_stalls)
-    await scheduler.catch_up()
-
-    assert await reported(app) == expected
 
 
 async def test_a_pause_names_its_route_or_consumer(app):

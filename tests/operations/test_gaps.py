@@ -66,13 +66,13 @@ async def test_accepted_losses_are_not_reported_even_if_recorded(accept_losses, 
     assert bool(status.problems) == bool(status.gaps) == is_reported
 
 
-async def test_a_role_without_the_audit_log_gets_the_grant_named(monkeypatch):
+async def test_a_role_without_the_table_of_gaps_gets_the_grant_named(monkeypatch):
     async def deny(*_, **__):
         raise StoreError("permission denied")
 
     store, events = MemoryStore(), []
-    monkeypatch.setattr(store, "record", deny)
-    monkeypatch.setattr(store, "audit_after", deny)
+    monkeypatch.setattr(store, "record_gap", deny)
+    monkeypatch.setattr(store, "gaps", deny)
     broker = MemoryBroker()
     monkeypatch.setattr(
         broker, "report_gaps", lambda _, record: recorders.append(record), raising=False
@@ -91,6 +91,6 @@ async def test_a_role_without_the_audit_log_gets_the_grant_named(monkeypatch):
         report = await Operations(app).checks()
 
     assert [note for note in report.notes if "were not checked" in note.problem]
-    assert [event for event in events if "postroom_audit" in getattr(event, "cure", "")]
+    assert [event for event in events if "postroom_gap" in getattr(event, "cure", "")]
     assert [notice.code for notice in status.warnings] == ["gaps_not_checked"]
     assert not status.problems

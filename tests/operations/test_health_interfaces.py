@@ -1,7 +1,6 @@
 """Each health rule gives the same answer through every interface."""
 
 import asyncio
-import os
 import re
 import sys
 from contextlib import AsyncExitStack
@@ -90,7 +89,7 @@ class Site(System):
         await self.stack.enter_async_context(worker.running_consumer(self.consumer()))
 
         async def is_reported():
-            return await stalls.read_stalls(self.billing.store, ())
+            return any((await stalls.read_stalls(self.billing.store, ["billing"]))["billing"])
 
         await until(is_reported)
 
@@ -186,7 +185,6 @@ QUICK = {"nothing", "queued", "blocked_inbox", "own_outbox", "paused", "database
 async def site(tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
     monkeypatch.syspath_prepend(tmp_path)
-    monkeypatch.setattr(stalls, "_TICK", 0.01)
     (tmp_path / "postroom.toml").write_text(CONFIG)
     async with Postroom(Settings.load(), observers=()) as postroom, AsyncExitStack() as stack:
         site = Site(postroom, tmp_path, [])
@@ -263,21 +261,6 @@ async def test_the_status_command_does_not_write_to_the_embedded_broker(site):
 
     with site.locked("broker.db"):
         assert (await site.cli("status")).json["broker"]["error"] is None
-
-
-async def test_the_report_of_a_killed_process_expires_and_is_deleted_by_the_next(site):
-    store, directory = site.billing.store, site.path / "billing.db-stalls"
-    stalls._write_file(store.path, "killed", "billing", stalls.Stall(handler_seconds=60))
-    (directory / "damaged.json").write_text("[")
-    assert (await site.operations.status(site.billing)).health == "degraded"
-
-    for report in directory.iterdir():
-        os.utime(report, (0, 0))
-
-    assert (await site.operations.status(site.billing)).health == "healthy"
-    await site.paused()
-    await site.stack.aclose()
-    assert not directory.exists()
 
 
 @pytest.mark.parametrize(

@@ -16,7 +16,7 @@ from postroom.operations.changes import cancel
 from postroom.operations.changes.track import row_outcome
 from postroom.operations.running import read_workers
 from postroom.operations.sources import Sources
-from postroom.store.reserved_rows import digest_of
+from postroom.store.reserved_ids import digest_of
 from postroom.store.workers import HandOver, fingerprint
 from postroom.stores.memory import MemoryStore
 from postroom.testing.clock import ManualClock

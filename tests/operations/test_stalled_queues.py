@@ -115,7 +115,6 @@ async def test_a_connected_consumer_without_a_heartbeat_is_degraded(broker, tmp_
 @pytest.mark.parametrize("server", servers.needed(servers.postgresql_servers()[:1], "PostgreSQL"))
 async def test_a_handler_that_hangs_is_reported_until_it_returns(server, monkeypatch):
     monkeypatch.setattr("postroom.consumer.attempts.running.LONG", 0.01)
-    monkeypatch.setattr("postroom.observe.stalls._TICK", 0.01)
     with database(server.url) as url:
         settings, pool = Settings(store=url, broker="memory:"), asyncpg.create_pool(url, min_size=1)
         async with Postroom(settings) as postroom, pool:
@@ -129,7 +128,7 @@ async def test_a_handler_that_hangs_is_reported_until_it_returns(server, monkeyp
 
             async def is_reported():
                 status = await Operations(postroom).status(consumer, max_age=timedelta(0))
-                return any("a handler has been running" in text for text in status.problems)
+                return any(each.code == "handler_slow" for each in status.findings)
 
             async def is_over():
                 return not await is_reported()
@@ -145,7 +144,6 @@ async def test_a_handler_that_hangs_is_reported_until_it_returns(server, monkeyp
 async def test_a_handler_that_hangs_with_the_sqlite_write_lock(broker, tmp_path, monkeypatch):
     """The only message is in flight, and the consumer has neither a heartbeat nor a commit."""
     monkeypatch.setattr("postroom.consumer.attempts.running.LONG", 0.01)
-    monkeypatch.setattr("postroom.observe.stalls._TICK", 0.01)
     path, release = tmp_path / "shop.db", threading.Event()
     consumer = consumer_in(path, GROUP, mode="broker")
     consumer.on(broker.topic)(lambda _message, _context: release.wait(60) and None)
@@ -155,7 +153,7 @@ async def test_a_handler_that_hangs_with_the_sqlite_write_lock(broker, tmp_path,
 
         async def is_reported(*consumers):
             status = await Operations(operator).status(*consumers, max_age=timedelta(0))
-            return any("a handler has been running" in text for text in status.problems)
+            return any(each.code == "handler_slow" for each in status.findings)
 
         async def is_over():
             return not await is_reported()
@@ -168,8 +166,6 @@ async def test_a_handler_that_hangs_with_the_sqlite_write_lock(broker, tmp_path,
             finally:
                 release.set()
             await until(is_over)
-
-    assert not list(tmp_path.glob("*-stalls"))
 
 
 @pytest.mark.parametrize("broker", only("kafka"), indirect=True)

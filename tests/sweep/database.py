@@ -44,6 +44,7 @@ _READS = {
     "new_rows",
     "pending_work",
     "pruned",
+    "gaps",
 }
 _WAKING = {"replay", "give", "leave", "advance_schedule"}
 

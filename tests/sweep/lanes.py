@@ -5,6 +5,7 @@ from typing import NamedTuple
 from postroom.store import consumer_of, inbox_route
 from postroom.store.lane import Lease, lane_of
 from postroom.store.outcome import Dead
+from postroom.store.waits import running_in
 from tests.sweep.checker import LEASE
 from tests.sweep.faults import process
 
@@ -86,7 +87,9 @@ class LaneRecorder:
         entry = row.entry
         name = entry.route, entry.message.id
         # A delivery that is stored during its attempt waits for its worker from the start.
-        was_stored_running = entry.error == row.error and self._starters.get(name) == process.get()
+        was_stored_running = (
+            running_in(entry) == row.worker and self._starters.get(name) == process.get()
+        )
         is_ours = was_stored_running or name in self.held()
         if is_done and not (is_ours or (entry.route, entry.lane) in self.owned()):
             self._journal.unowned_settles.append(self._clock.elapsed())

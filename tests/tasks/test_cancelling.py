@@ -12,7 +12,7 @@ from postroom.consumer.attempts.stopping import HandlerStopper
 from postroom.consumer.failures import CancelledByRequest
 from postroom.desk.desk import Desk
 from postroom.operations import Operations, Selection
-from postroom.store.reserved_rows import all_workers
+from postroom.store.reserved_ids import all_workers
 from tests.support.hung_handlers import running
 from tests.support.operating import operating
 from tests.support.running_tasks import Jobs, defer, drained, recorded, rows

@@ -26,7 +26,7 @@ from postroom.consumer.attempts.handler_threads import HandlerEnded
 from postroom.operations import Operations
 from postroom.process import replacement
 from postroom.store.lane import lane_of
-from postroom.store.reserved_rows import notes_id
+from postroom.store.reserved_ids import notes_id
 from postroom.store.waits import running_in
 from postroom.store.workers import HandOver, fingerprint
 from postroom.stores.memory import MemoryStore

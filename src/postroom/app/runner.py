@@ -27,7 +27,6 @@ from postroom.checks.store import server_findings
 from postroom.consumer import Consumer
 from postroom.consumer.derived import is_local
 from postroom.errors import StoreError, StoreUnavailable
-from postroom.observe.stalls import report_stalls
 from postroom.outbox import put_count
 from postroom.process.replacement import effective_grace, replaceable
 from postroom.process.signals import stopped_by_signals
@@ -194,7 +193,6 @@ class Runner:
             server_findings(consumer.store),
             mismatch_after_commit(consumer, first_commit),
         )
-        stall = partial(self._resources.health.stall, consumer.name)
         losses = None
         if broker is not None and not is_local(consumer):
             losses = LossWatch(self._resources, consumer, broker)
@@ -203,7 +201,6 @@ class Runner:
             # In the background, so that a slow check delays no message.
             watchers = [group.create_task(self._warn_of(check)) for check in checks]
             watchers += [group.create_task(losses.run_once_subscribed())] if losses else []
-            watchers.append(group.create_task(report_stalls(consumer.store, consumer.name, stall)))
             await self._consume(consumer, broker, stop)
             for watcher in watchers:
                 cancel_until_done(watcher)

@@ -69,6 +69,8 @@ class Heartbeat:
         self._skips = parts.skips
         self._rules = parts.rules
         self._fence = parts.database.fence
+        self._locks = parts.database.locks
+        self._outages = parts.outages
         self._adopted: set[str] = set()
         """The ended workers whose counts it has taken over, until their records are deleted."""
         self._history: Sequence[TypeHistory] = ()
@@ -110,6 +112,9 @@ class Heartbeat:
             due = time.monotonic() + interval
             await asyncio.sleep(interval)
             self._window.add(running.totals(), loop_lag=time.monotonic() - due)
+            self._outages.update(
+                time.monotonic(), running.attempts.values(), self._skips.last_effect_at
+            )
             is_news = self._state() != self._last and running.are_recorded
             if is_news or time.monotonic() >= self._due_at or self._is_activity_unreported():
                 await self._beat("stopping" if running.is_stopping else "running", self._timeout)
@@ -121,7 +126,7 @@ class Heartbeat:
         cancellations = self._cancellations
         attempts = running.long(), self._awaiting_turn()
         pausing = running.pausing.current(running.attempts)
-        activity = running.is_stopping, running.is_standing_by, pausing
+        activity = running.is_stopping, running.is_standing_by, pausing, self._outages.reason
         checked_server = self._fence.lost_commits.checked_server
         return attempts, activity, checked_server, cancellations.digest, cancellations.in_flight()
 
@@ -183,7 +188,7 @@ class Heartbeat:
         running = self._running
         attempts = running.long()
         self._last = self._state()
-        interval = _ACTIVE if self._has_changed else self._idle_interval
+        interval = _ACTIVE if self._has_changed or self._outages.reason else self._idle_interval
         if attempts:
             interval = _RUNNING_TICKS * running.tick
         self._due_at = time.monotonic() + interval
@@ -269,6 +274,7 @@ class Heartbeat:
         now = options.clock.now()
         moment = moments(now)
         last_effect_at = self._skips.last_effect_at
+        pause_reason = "" if state == "stopped" else self._outages.reason
         usage = self._window.usage()
         pausing = self._running.pausing
         pausing_ids = () if state == "stopped" else pausing.current(self._running.attempts)
@@ -307,6 +313,8 @@ class Heartbeat:
             subscriptions=self._subscriptions,
             pausing=[pausing.describe(message_id, moment) for message_id in pausing_ids],
             finished_until_at=moment(self._finished_until()),
+            pause_reason=pause_reason,
+            is_paused_by_lock=bool(pause_reason) and self._locks.conflict_at > last_effect_at,
             checked_server=self._fence.lost_commits.checked_server,
             delays_starts=options.rate_limit is not None or options.mode == "broker",
         )

@@ -16,7 +16,7 @@ from postroom._internal.redact import without_credentials
 from postroom._internal.tasks import wait_at_most
 from postroom.errors import StoreUnavailable
 from postroom.store import Failure, Store, inbox_route
-from postroom.store.reserved_rows import notes_id
+from postroom.store.reserved_ids import notes_id
 
 _MAX_QUEUED = 10_000
 _BATCH = 500

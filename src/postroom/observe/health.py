@@ -22,7 +22,6 @@ from postroom._long_attempts import (
 )
 from postroom.observe.probe_server import Response, Routes, json_response, served
 from postroom.observe.rejections import Rejections
-from postroom.observe.stalls import Stall
 from postroom.process.replacement import replacement_reason
 from postroom.store import route_title
 
@@ -134,9 +133,6 @@ class _Component:
     failed: bool = False
     warnings: tuple[str, ...] = ()
     resumed_at: float = -math.inf
-    pauses: dict[bool, tuple[float, str]] = field(default_factory=dict)
-    """By `ConsumerPaused.stored`: until when the last pause counts, and its reason."""
-    repeats_pause: bool = False
     operator_pause: str = ""
     last_problem: tuple[float, str] = (-math.inf, "")
     last_warning: tuple[float, str] = (-math.inf, "")
@@ -319,22 +315,6 @@ class Health:
             "minutes (see the log)"
         )
 
-    def stall(self, consumer: str) -> Stall:
-        """Return what holds up a consumer of this process."""
-        with self._lock:
-            now, part = self._elapsed(), self._part(f"consumer {consumer}")
-            handlers = part.handlers(now)
-            starts = [now - handler.seconds for handler in handlers]
-            # The attempt after a pause may take long to fail again; an earlier one says nothing.
-            reasons = (
-                reason
-                for until, reason in part.pauses.values()
-                if now < until or any(until - _NEXT_TRY <= start < until for start in starts)
-            )
-            reason = next(reasons, "")
-        seconds = next((handler.seconds for handler in handlers if handler.is_long), 0)
-        return Stall(redacted(reason.partition("\n")[0]), seconds)
-
     def served(self, address: str) -> AbstractAsyncContextManager[str]:
         """Serve HTTP probes at `HOST:PORT` during the block; yields the URL.
 
@@ -417,14 +397,9 @@ class Health:
         now, part = self._elapsed(), self._part(f"consumer {event.consumer}")
         if isinstance(event, events.ConsumerResumed):
             part.resumed_at = now
-            _, reason = part.pauses.pop(event.stored, (0, ""))
-            if reason:  # it resumes to try again, which is no recovery yet
-                part.pauses[event.stored] = now + _NEXT_TRY, reason
             return
         self._rejections.note(f"consumer {event.consumer}", event, now)
-        part.pauses[event.stored] = math.inf, event.error
-        part.repeats_pause = now - part.resumed_at < _RECENT
-        if part.repeats_pause:
+        if now - part.resumed_at < _RECENT:
             part.last_warning = now + _RECENT, f"has paused repeatedly: {event.error}"
 
     def _note_consumer(self, event: events.Event) -> None:
@@ -458,12 +433,6 @@ class Health:
         part.announced.pop(event.message.id, None)
         if part.record is None and isinstance(event, events.Handling):
             part.announced[event.message.id] = self._elapsed(), event
-        if part.pauses and isinstance(event, events.Committed):
-            # Between repeated pauses, a commit is no recovery until it has stayed up for a while.
-            ended_before = self._elapsed() if part.repeats_pause else math.inf
-            part.pauses = {
-                side: pause for side, pause in part.pauses.items() if pause[0] >= ended_before
-            }
 
     def _note_operator_pause(self, event: events.OperatorPaused) -> None:
         text = ": ".join(filter(None, (f"paused by {event.actor}", event.reason)))

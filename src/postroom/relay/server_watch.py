@@ -11,7 +11,7 @@ from postroom.errors import StoreError
 from postroom.events import Warned
 from postroom.store import Store
 from postroom.store.failover import REPAIR, OtherServerError, describe_change
-from postroom.store.reserved_rows import RELAYS
+from postroom.store.reserved_ids import RELAYS
 
 
 class ServerWatch:

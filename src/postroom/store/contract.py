@@ -25,6 +25,7 @@ from postroom.store.values import (
     Addressed,
     AuditRecord,
     Failure,
+    GapRecord,
     InboxStatus,
     Kept,
     Pruned,
@@ -940,6 +941,14 @@ class Operating(Protocol):
 
     async def forget_losses(self, consumer: str, seqs: Sequence[int]) -> None:
         """Delete the records of these losses."""
+        ...
+
+    async def record_gap(self, gap: GapRecord, *, actor: str) -> None:
+        """Add the record, and its line in the audit log."""
+        ...
+
+    async def gaps(self) -> Sequence[GapRecord]:
+        """Return the records of gaps, in any order; they may overlap."""
         ...
 
     async def unmarked(self, consumer: str, message_ids: Sequence[str]) -> set[str]:

@@ -233,6 +233,19 @@ class Activity:
     """Recorded failed attempts."""
 
 
+class GapRecord(NamedTuple):
+    """A range that a broker deleted unread, with the fields of `postroom.broker.Gap`."""
+
+    group: str
+    topic: str
+    log: str
+    start: int
+    end: int
+    is_certain: bool
+    is_cleared: bool
+    """Whether an operator has dealt with the range."""
+
+
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Pruned:
     """The latest cutoffs of the prunes that have deleted something."""

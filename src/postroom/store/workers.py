@@ -199,6 +199,10 @@ class Worker:
     """It holds no delivery that it had received by then."""
     delays_starts: bool = True
     """Whether due messages may wait for a rate limit or a broker's retry; True if unknown."""
+    pause_reason: str = ""
+    """The outage that pauses it, for people; empty if none does."""
+    is_paused_by_lock: bool = False
+    """Whether a lock timeout or a deadlock has caused that pause."""
     checked_server: str | None = None
     """After a failover: the new server, once it has found its last messages there."""
 

@@ -7,7 +7,7 @@ from datetime import datetime, timedelta
 
 from postroom._internal.clock import span_micros
 from postroom.message import State
-from postroom.store import IDLE_INTERVALS, POSITIONS_KEPT, Query, consumer_of
+from postroom.store import IDLE_INTERVALS, POSITIONS_KEPT, GapRecord, Query, consumer_of
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -132,3 +132,10 @@ def idle_interval(window: timedelta) -> int:
 
 def _text(moment: datetime | None) -> str | None:
     return None if moment is None else moment.isoformat()
+
+
+def gap_audit(gap: GapRecord) -> tuple[str, str, int]:
+    """Return the action, detail and count of a gap's audit record."""
+    fields = gap._asdict()
+    action = "clear-gap" if fields.pop("is_cleared") else "gap"
+    return action, json.dumps(fields), gap.end - gap.start

@@ -11,7 +11,7 @@ from hashlib import sha256
 from postroom._internal.logs import get_logger, warn_once
 from postroom.consumer import Consumer
 from postroom.message import Message
-from postroom.store.reserved_rows import webhook_ids
+from postroom.store.reserved_ids import webhook_ids
 from postroom.store.statement import Statement
 
 _log = get_logger(__name__)

@@ -423,7 +423,7 @@ async def test_a_status_that_times_out_on_a_locked_inbox_advises_to_find_the_loc
 @pytest.mark.usefixtures("quick")
 async def test_the_database_is_not_asked_without_a_stall(shop, monkeypatch):
     async with invoicing(shop) as app:
-        monkeypatch.setattr(type(app.store), "lock_holders", None)
+        monkeypatch.setattr(type(app.store), "lock_holders", lambda *_, **__: pytest.fail("asked"))
         await shop.send(app, "paid", rounds=3)
         await shop.handled(3)
 

@@ -307,7 +307,7 @@ def test_no_query_of_the_relay_is_left_out() -> None:
             for form in ("{}-records", "{}-records-of", "add-{}-record", "delete-{}-record")
         ),
         *("pauses", "and-paused-routes", "prune-cutoffs", "add-cutoff", "raise-cutoff"),
-        *("delete-cutoffs", "delete-retention", "delete-bucket", "schema-table"),
+        *("gaps", "add-gap", "delete-cutoffs", "delete-retention", "delete-bucket", "schema-table"),
         *("sent-columns", "entries-by-state", "next-sent", "loss-checks", "add-loss-check"),
         *("change-loss-check", "lost-entries", "count-losses", "next-lost", "lost-rows"),
         *("add-losses", "delete-losses", "delete-unused-losses"),

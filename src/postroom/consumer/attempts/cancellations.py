@@ -22,7 +22,7 @@ from postroom.consumer.failures import CancelledByRequest
 from postroom.consumer.options import ConsumerOptions
 from postroom.consumer.result import Unavailable
 from postroom.errors import StoreError, StoreUnavailable
-from postroom.store.reserved_rows import digest_of
+from postroom.store.reserved_ids import digest_of
 from postroom.store.workers import fingerprint
 
 _STILL_CANCELLED = (

@@ -4,6 +4,7 @@ Invariant: an outage counts as no attempt. Otherwise a long one would dead-lette
 the policy `ignore` would drop their effects.
 """
 
+import math
 import time
 from collections.abc import Awaitable
 from contextlib import suppress
@@ -126,6 +127,8 @@ class FailureClassifier:
         message = attempt.message
         if isinstance(error, NotAdmittedError):
             return NOT_ADMITTED
+        is_lock = isinstance(error, LockTimeoutError) or conflict(error)
+        self._database.locks.conflict_at = time.monotonic() if is_lock else -math.inf
         if not isinstance(error, NotBegunError):
             hide_if_sensitive(error, [message])
         if isinstance(error, CallFailedError):

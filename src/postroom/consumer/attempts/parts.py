@@ -10,6 +10,7 @@ from postroom.consumer.attempts.active import ActiveTasks
 from postroom.consumer.attempts.cancellations import Cancellations
 from postroom.consumer.attempts.crash_loops import CrashLoopGuard
 from postroom.consumer.attempts.deduplication import Deduplicator
+from postroom.consumer.attempts.outages import Outages
 from postroom.consumer.attempts.peer_heartbeats import PeerHeartbeats
 from postroom.consumer.attempts.rule_counts import RuleCounts
 from postroom.consumer.attempts.running import RunningAttempts
@@ -34,7 +35,8 @@ class AttemptParts:
         self.name = f"{socket.gethostname()}-{os.getpid()}-{token_hex(4)}"
         """Identifies this run in the store."""
         self.skips = Skips(options.name, lambda event: self.observers.emit(event))  # noqa: PLW0108
-        self.observers: Observers = Observers([*options.observers, self.skips])
+        self.outages = Outages()
+        self.observers: Observers = Observers([*options.observers, self.skips, self.outages])
         self.rules = RuleCounts(options)
         self.slots = asyncio.Semaphore(slot_count(options))
         """Each running handler holds one."""

@@ -13,11 +13,11 @@ from postroom.errors import StoreError, StoreUnavailable
 _REPAIR = (
     "deliver them again with `postroom reconcile --repair`, or have their producer resend them"
 )
-_GRANT = "open its store, and let that role select from and insert into postroom_audit"
+_GRANT = "open its store, and let that role insert into postroom_gap and postroom_audit"
 
 
 class GapRecorder:
-    """Writes one consumer's gaps to the audit log of its store, from which `status` reads them."""
+    """Writes one consumer's gaps to its store, from which `status` reads them."""
 
     def __init__(self, options: ConsumerOptions, observers: Observers) -> None:
         self._options = options

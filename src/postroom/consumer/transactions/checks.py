@@ -22,7 +22,7 @@ from postroom.consumer.transactions.executor import (
 from postroom.diagnostics import Problem
 from postroom.errors import StoreError, StoreUnavailable
 from postroom.store import Store
-from postroom.store.reserved_rows import probe_id
+from postroom.store.reserved_ids import probe_id
 from postroom.store.statement import Statement
 
 _IS_READ_COMMITTED = Statement(

@@ -35,7 +35,7 @@ from postroom.consumer.transactions.shared_steps import SharedStep
 from postroom.diagnostics import Problem
 from postroom.errors import StoreError, StoreUnavailable
 from postroom.message import Message
-from postroom.store.reserved_rows import probe_id
+from postroom.store.reserved_ids import probe_id
 from postroom.store.statement import Statement
 from postroom.tracing import ProcessSpan
 

@@ -61,7 +61,7 @@ from postroom.message import Message
 from postroom.store import Addressed, Kept, Store, inbox_route
 from postroom.store.failover import OtherServerError
 from postroom.store.lane import Lane
-from postroom.store.reserved_rows import probe_id
+from postroom.store.reserved_ids import probe_id
 from postroom.store.statement import Statement
 from postroom.tracing import NO_SPAN, ProcessSpan
 

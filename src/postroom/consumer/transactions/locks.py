@@ -66,6 +66,8 @@ class LockWaits:
         """The start times of the consumer's own statements; handler threads change it too."""
         self._max_exempt = slot_count(options) // 2
         """How many writes may outlast the limit, so that a slow database still makes progress."""
+        self.conflict_at = -math.inf
+        """When the last failed attempt failed, if a lock was the cause."""
         self._timer_covers = -math.inf
         """Writes that start before this time share the last timer."""
 

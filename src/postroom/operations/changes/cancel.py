@@ -36,7 +36,7 @@ from postroom.operations.timeline.outcomes import ConsumerOutcome
 from postroom.route import task_name
 from postroom.store import Query, consumer_of, inbox_route
 from postroom.store.cancellations import read_cancellations
-from postroom.store.reserved_rows import all_workers, digest_of
+from postroom.store.reserved_ids import all_workers, digest_of
 from postroom.store.workers import Worker, fingerprint
 
 CancelOutcome = Literal[

@@ -42,7 +42,7 @@ from postroom.operations.sources import Database, Sources
 from postroom.store import Query, Store, pauses_by_route
 from postroom.store.erasing import ERASED, BrokerCopy, KeyRow, Subject
 from postroom.store.external import VERIFIED_ONLY
-from postroom.store.reserved_rows import notes_id
+from postroom.store.reserved_ids import notes_id
 
 Unsent = Literal["discard", "keep"]
 

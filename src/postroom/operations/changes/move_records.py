@@ -16,7 +16,7 @@ from postroom.operations.changes.retire import scheduled_tasks
 from postroom.route import local_type
 from postroom.store import inbox_route, periodic_route
 from postroom.store.cancellations import read_cancellations
-from postroom.store.reserved_rows import all_workers
+from postroom.store.reserved_ids import all_workers
 from postroom.store.waits import IDENTIFIED_AGAIN, with_error
 from postroom.store.workers import fingerprint
 

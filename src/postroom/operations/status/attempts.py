@@ -42,10 +42,6 @@ def hung_attempts(
             command=("cancel", *options, *separator, shell.quote(attempt.message_id)),
             task=attempt.handler,
         )
-    if inbox.unlisted_since and (age := now - inbox.unlisted_since) > default:
-        problem = f"a handler has been running for {span(age)}"
-        fix = "set `timeout` on it if it can hang"
-        yield StatusFinding(code=ProblemCode.HANDLER_SLOW, about=about, problem=problem, fix=fix)
 
 
 def is_within_own_limit(attempt: RunningMessage, now: datetime) -> bool:

@@ -4,7 +4,7 @@ A new group's start, an operator's reset of its position, and the deletion of ha
 no gaps. A recorded gap stays a problem or a warning, as it was when it was recorded.
 `accept_losses` hides a gap that names several NATS subjects only if all of them match.
 
-A consumer that may not write the audit log logs the gap with the missing grant, and reads on. A
+A consumer that may not record a gap logs the gap with the missing grant, and reads on. A
 worker that may not look for gaps logs that once for each subscription, and reads on.
 """
 

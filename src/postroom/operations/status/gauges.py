@@ -178,7 +178,6 @@ class _Values:
         for state in PENDING:
             self.add(metrics.INBOX_MESSAGES, (name, state.value), consumer.counts[state])
         self._age(metrics.INBOX_AGE, (name,), consumer.oldest_at)
-        self._age(metrics.INBOX_AGE, (name,), consumer.unlisted_since)
         self._dead(("", name, ""), consumer.counts[State.DEAD], consumer.dead_since)
         self.add(metrics.HELD_KEYS, ("", name), consumer.blocked_keys)
         for parked in consumer.parked[:1]:

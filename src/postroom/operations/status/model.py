@@ -20,8 +20,6 @@ from postroom.store.workers import SkipCount, Worker
 UNSENT = (State.READY, State.WAITING, State.HELD)
 PENDING = (*UNSENT, State.SCHEDULED)
 HealthStatus = Literal["healthy", "degraded", "unhealthy"]
-_SAME_START = timedelta(seconds=5)
-"""A stall report and a heartbeat that differ by less are about the same attempt."""
 
 
 class ParkedKey(NamedTuple):
@@ -99,17 +97,9 @@ class ConsumerStatus:
         return total_skips(self.workers)
 
     @property
-    def unlisted_since(self) -> datetime | None:
-        """`handling_since`, unless that handler is among `attempts`."""
-        since = self.handling_since
-        if since and any(attempt.started_at < since + _SAME_START for attempt in self.attempts):
-            return None
-        return since
-
-    @property
     def has_worker(self) -> bool:
         """Whether a process is alive; on SQLite, a slow handler blocks its heartbeat."""
-        return self.running > 0 or self.handling_since is not None or bool(self.attempts)
+        return self.running > 0 or bool(self.attempts)
 
     @property
     def is_alive(self) -> bool:

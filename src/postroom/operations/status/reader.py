@@ -31,7 +31,7 @@ from postroom.errors import (
     TopologyMissing,
 )
 from postroom.message import State
-from postroom.observe.stalls import WATCH, Stall, read_stalls
+from postroom.observe.stalls import WATCH, stall_of
 from postroom.operations.groups import introduce, own_queues, tenant_of_queue
 from postroom.operations.members import (
     AnyApp,
@@ -335,8 +335,7 @@ class StatusReader:
         # One that has ignored all its messages may have no inbox row.
         working = (worker.consumer for worker in workers if worker.is_alive or worker.skipped)
         known = {*known_consumers(stats), *sources.homes, *paused, *working}
-        stalls = await read_stalls(store, known)
-        names = [name for name in sorted(stalls) if sources.homes.get(name, database) is database]
+        names = [name for name in sorted(known) if sources.homes.get(name, database) is database]
         introduce(postroom, names)
         # On SQLite, a probe would wait for a running handler's write lock, and report an outage.
         is_locked = store.name == "sqlite" and bool(running_messages(workers))
@@ -361,8 +360,7 @@ class StatusReader:
         local = [given for given in sources.consumers if sources.inbox(given.name) is database]
         schedules, unscheduled = await read_schedules(store, local)
         inboxes = [
-            await _consumer_status(store, stats, pauses, name, stall=stalls[name], workers=workers)
-            for name in names
+            await _consumer_status(store, stats, pauses, name, workers=workers) for name in names
         ]
         periodic = await read_runs(store, schedules, inboxes, pauses, workers)
         running_keys = sum(
@@ -408,7 +406,7 @@ class StatusReader:
         except StoreError as error:
             message = (
                 f"the gaps that consumers have recorded in {database.title} were not checked: "
-                f"{error.reason}; grant select on postroom_audit"
+                f"{error.reason}; grant select on postroom_gap"
             )
             return [Notice(code=NOT_CHECKED, message=message, level="note")]
         return []
@@ -641,7 +639,6 @@ async def _consumer_status(
     pauses: Mapping[str, Pause],
     name: str,
     *,
-    stall: Stall,
     workers: Sequence[Worker],
 ) -> ConsumerStatus:
     route = await _route_status(store, stats, pauses, inbox_route(name))
@@ -663,13 +660,13 @@ async def _consumer_status(
         for row in (await store.find(waiting, limit=_SAMPLED) if route.errors else ())
         if row.wait_reason == "no_handler" and row.message.type
     }
-    reason, seconds = stall
+    reason, handling_since = stall_of(name, workers)
     values: dict[str, Any] = asdict(route) | {"name": name, "operator_pause": route.operator_pause}
     return ConsumerStatus(
         **values,
         running=len(processes),
         pause_reason=reason or None,
-        handling_since=await store.now() - timedelta(seconds=seconds) if seconds else None,
+        handling_since=handling_since,
         silent_since=None if processes else max(heartbeats, default=None),
         paused=bool(reason) or any(route.name in process.paused_routes for process in processes),
         handled_ids=stats.inbox.get(name, 0),

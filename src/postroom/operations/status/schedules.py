@@ -128,11 +128,7 @@ def _activity(
     attempts = () if inbox is None else inbox.attempts
     if running_in(head) or any(attempt.message_id == head.message.id for attempt in attempts):
         return "running"
-    if head.attempts:
-        return "failing"
-    # Without the table of workers, a slow handler is reported, but not its message.
-    may_be_running = inbox is not None and inbox.unlisted_since is not None
-    return "running" if may_be_running and head.state is State.READY else "waiting"
+    return "failing" if head.attempts else "waiting"
 
 
 def _tick_after(record: ScheduleRecord, head: Entry) -> datetime | None:

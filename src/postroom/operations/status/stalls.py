@@ -39,7 +39,10 @@ STALLED_AFTER = timedelta(seconds=45)
 _TIMEOUT = 3.0
 """Seconds for the database to tell who holds a lock."""
 _HEARTBEAT_DELAY = timedelta(seconds=5)
-_LOCK_WAITS = "Sessions of its database wait for a lock"
+
+
+class _LockStall(StatusFinding):
+    """The warning of a stall that a database lock causes."""
 
 
 class Stalls:
@@ -70,7 +73,7 @@ class Stalls:
         earlier = self._idle.pop(key, None)
         workers = [worker for worker in inbox.workers if worker.is_alive]
         # A lock timeout pauses the consumer, between attempts that wait for the same lock.
-        has_lock_timeout = inbox.paused and "lock" in (inbox.pause_reason or "")
+        has_lock_timeout = any(worker.is_paused_by_lock for worker in workers)
         if not workers or (inbox.paused and not has_lock_timeout):
             return None
         queues = _queues_of(inbox.name, status, sources.postroom.name)
@@ -82,7 +85,6 @@ class Stalls:
             for attempt in inbox.attempts
             if not is_within_own_limit(attempt, status.at)
         ]
-        starts += filter(None, [inbox.unlisted_since])
         if starts:
             since = max(finished_at, min(starts))
         else:
@@ -123,7 +125,7 @@ def with_causes(
     findings: Sequence[StatusFinding], stalls: Sequence[StatusFinding]
 ) -> Iterator[StatusFinding]:
     """Replace the advice to cancel a handler that waits for a lock, because that frees nothing."""
-    locked = {stall.consumer for stall in stalls if _LOCK_WAITS in stall.problem}
+    locked = {stall.consumer for stall in stalls if isinstance(stall, _LockStall)}
     for finding in findings:
         if finding.code is ProblemCode.HANDLER_SLOW and finding.consumer in locked:
             fix = "it probably waits for a database lock; see the consumer's warning"
@@ -210,7 +212,7 @@ def _stall_finding(
     sessions = (" and " if locks.is_exact else " or ").join(map(_session, locks.holders))
     if locks.is_cause:
         held = "held" if locks.is_exact else "probably held"
-        problem += f". {_LOCK_WAITS} that is {held} by {sessions}"
+        problem += f". Sessions of its database wait for a lock that is {held} by {sessions}"
         fix = (
             "wait for that session, or end it and roll its transaction back with "
             f"`{locks.holders[0].end_statement}`"
@@ -236,7 +238,8 @@ def _stall_finding(
         problem += f". This role may not see {hidden}: grant it {locks.missing_grant}"
     elif locks.has_failed:
         problem += ". The database did not tell whether it waits for a lock"
-    return _warning(inbox, problem, fix, command, sources)
+    kind = _LockStall if locks.is_cause else StatusFinding
+    return _warning(inbox, problem, fix, command, sources, kind=kind)
 
 
 def _session(holder: LockHolder) -> str:
@@ -272,10 +275,16 @@ def _cancel(inbox: ConsumerStatus, message_id: str, sources: Sources) -> tuple[s
 
 
 def _warning(
-    inbox: ConsumerStatus, problem: str, fix: str, command: tuple[str, ...], sources: Sources
+    inbox: ConsumerStatus,
+    problem: str,
+    fix: str,
+    command: tuple[str, ...],
+    sources: Sources,
+    *,
+    kind: type[StatusFinding] = StatusFinding,
 ) -> StatusFinding:
     home = sources.discovered.get(inbox.name)
-    return StatusFinding(
+    return kind(
         code=ProblemCode.CONSUMER_STALLED,
         about=f"consumer {inbox.name} is stalled",
         problem=problem,

@@ -40,7 +40,7 @@ from postroom.store import (
 )
 from postroom.store.browsing import Participants
 from postroom.store.lane import Pause
-from postroom.store.reserved_rows import notes_id
+from postroom.store.reserved_ids import notes_id
 from postroom.store.workers import FinishedAttempt, Worker, fingerprint
 
 _MAX_AUDITED = 1000

@@ -9,7 +9,7 @@ from postroom._internal.clock import from_micros, to_micros
 from postroom.message import Entry
 from postroom.store import Kept, consumer_of
 from postroom.store.moving import InboxRow, VersionRow
-from postroom.store.reserved_rows import all_workers
+from postroom.store.reserved_ids import all_workers
 from postroom.stores.memory.tables import Mark, Tables, Version, is_before
 from postroom.stores.rows import digest
 

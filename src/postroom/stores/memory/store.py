@@ -14,6 +14,7 @@ from postroom.store import (
     Activity,
     AuditRecord,
     Failure,
+    GapRecord,
     InboxStatus,
     Kept,
     Pruned,
@@ -35,7 +36,7 @@ from postroom.store.lane import Lane, Lease, Load, Pause, PauseCause
 from postroom.store.moving import ConsumerTables
 from postroom.store.outcome import Settled
 from postroom.store.reconciling import LossCheck, SentRow
-from postroom.store.reserved_rows import all_workers
+from postroom.store.reserved_ids import all_workers
 from postroom.store.tasks import ScheduleRecord, hooks_of, skip_detail
 from postroom.store.waits import running_in, with_error
 from postroom.store.workers import HandOver, Worker, fingerprint, handed_over
@@ -45,6 +46,7 @@ from postroom.stores.actions import (
     Cutoffs,
     audit_detail,
     discard_of,
+    gap_audit,
     pause_detail,
     replay_of,
 )
@@ -669,6 +671,16 @@ class MemoryStore(MemoryBrowsing):
         """Return the current pauses."""
         with self._mutex:
             return list(self._tables.pauses.values())
+
+    async def record_gap(self, gap: GapRecord, *, actor: str) -> None:
+        """Add the record, and its line in the audit log."""
+        action, detail, count = gap_audit(gap)
+        self._tables.gaps.append(gap)
+        await self.record(action, actor=actor, detail=detail, count=count)
+
+    async def gaps(self) -> Sequence[GapRecord]:
+        """Return the records of gaps."""
+        return list(self._tables.gaps)
 
     async def server(self, *, max_age: float) -> str | None:
         """Return None, unless a test simulates failovers."""

@@ -10,7 +10,7 @@ from typing import assert_never
 from postroom._internal.clock import to_micros
 from postroom.errors import StoreUnavailable
 from postroom.message import Entry, Message, State
-from postroom.store import AuditRecord, Failure, Pruned, Query, consumer_of
+from postroom.store import AuditRecord, Failure, GapRecord, Pruned, Query, consumer_of
 from postroom.store.consumers import ConsumerRecord
 from postroom.store.failover import CommitsLostError, HandledOn, OtherServerError, ServerRecord
 from postroom.store.lane import Lane, Pause, lane_of
@@ -76,6 +76,7 @@ class Tables:
         self.loss_checks: dict[str, LossCheck] = {}
         self.losses: set[tuple[str, int]] = set()
         """The consumer and seq of each lost message."""
+        self.gaps: list[GapRecord] = []
         self.retentions: dict[str, timedelta] = {}
         self.reserved_until: dict[str, int] = {}
         """By consumer: the time of the last token of its rate limit."""

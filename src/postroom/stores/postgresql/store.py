@@ -30,7 +30,7 @@ from postroom.store.finding_work import NewRow, PendingWork
 from postroom.store.lane import Lane, Lease, Load
 from postroom.store.lock_holders import LockHolder, LockHolders
 from postroom.store.outcome import Settled
-from postroom.store.reserved_rows import all_workers
+from postroom.store.reserved_ids import all_workers
 from postroom.store.statement import Statement
 from postroom.stores.passwords import Password
 from postroom.stores.postgresql import reading, replication, settling, statements, sweeping

@@ -9,7 +9,7 @@ from postroom._internal.clock import nearest_moment, to_micros
 from postroom.message import Entry
 from postroom.store import Addressed, Kept, consumer_of, inbox_route
 from postroom.store.moving import InboxRow, VersionRow
-from postroom.store.reserved_rows import all_workers
+from postroom.store.reserved_ids import all_workers
 from postroom.stores.rows import digest, error_columns, micros, new_row, text_of
 from postroom.stores.sql.dialect import Dialect, Transaction
 from postroom.stores.sql.reconciling import unmarked

@@ -724,6 +724,16 @@ delete from postroom_rate_limit where consumer = :consumer;
 -- name: delete-cutoffs
 delete from postroom_prune where consumer = :consumer;
 
+-- name: gaps
+select group_name, topic, log_name, first_position, end_position, is_certain, is_cleared
+from postroom_gap;
+
+-- name: add-gap
+insert into postroom_gap
+    (id, group_name, topic, log_name, first_position, end_position, is_certain, is_cleared)
+values
+    (:id, :group_name, :topic, :log_name, :first_position, :end_position, :is_certain, :is_cleared);
+
 -- name: prune-cutoffs
 select subject, consumer, cutoff from postroom_prune;
 

@@ -1,11 +1,14 @@
-"""Read the pages that `reconcile` compares."""
+"""Read the pages that `reconcile` compares, and keep the gaps that brokers have shown."""
 
 from collections.abc import Sequence
 from datetime import datetime
+from secrets import token_hex
 
-from postroom.store import Query
+from postroom.store import GapRecord, Query
 from postroom.store.reconciling import UNSENT, SentRow
-from postroom.stores.rows import digest, micros, text_of
+from postroom.stores.actions import gap_audit
+from postroom.stores.rows import digest, micros, storable, text_of
+from postroom.stores.sql import admin
 from postroom.stores.sql.admin import filtered
 from postroom.stores.sql.dialect import Transaction
 
@@ -34,3 +37,28 @@ async def unmarked(tx: Transaction, consumer: str, message_ids: Sequence[str]) -
     for (key,) in await tx.raw("marked-among", consumer=consumer, **values):
         ids.pop(key, None)
     return set(ids.values())
+
+
+async def add_gap(tx: Transaction, gap: GapRecord, actor: str) -> None:
+    """Add the record, and its line in the audit log."""
+    await tx.change(
+        "add-gap",
+        id=token_hex(16),
+        group_name=storable(gap.group),
+        topic=storable(gap.topic),
+        log_name=storable(gap.log),
+        first_position=gap.start,
+        end_position=gap.end,
+        is_certain=gap.is_certain,
+        is_cleared=gap.is_cleared,
+    )
+    action, detail, count = gap_audit(gap)
+    await admin.record(tx, action, actor, detail, count)
+
+
+async def gaps(tx: Transaction) -> list[GapRecord]:
+    """Return all records of gaps."""
+    return [
+        GapRecord(group, topic, log, start, end, bool(is_certain), bool(is_cleared))
+        for group, topic, log, start, end, is_certain, is_cleared in await tx.rows("gaps")
+    ]

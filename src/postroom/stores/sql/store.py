@@ -18,6 +18,7 @@ from postroom.store import (
     Addressed,
     AuditRecord,
     Failure,
+    GapRecord,
     InboxStatus,
     Kept,
     Pruned,
@@ -34,7 +35,7 @@ from postroom.store.finding_work import NewRow
 from postroom.store.lane import Lane, Lease, Load, Pause, PauseCause, lane_of
 from postroom.store.outcome import Settled
 from postroom.store.reconciling import LossCheck, SentRow
-from postroom.store.reserved_rows import all_workers
+from postroom.store.reserved_ids import all_workers
 from postroom.store.statement import Row
 from postroom.store.tasks import ScheduleRecord, hooks_of, skip_detail
 from postroom.store.waits import IDENTIFIED_AGAIN
@@ -535,6 +536,14 @@ class SqlStore(SqlWriter):
     async def pauses(self) -> Sequence[Pause]:
         """Return the current pauses."""
         return await self._dialect.read(pauses.read)
+
+    async def record_gap(self, gap: GapRecord, *, actor: str) -> None:
+        """Add the record, and its line in the audit log."""
+        await self._dialect.write(lambda tx: reconciling.add_gap(tx, gap, actor), admin=True)
+
+    async def gaps(self) -> Sequence[GapRecord]:
+        """Return the records of gaps."""
+        return await self._dialect.read(reconciling.gaps)
 
     async def _audited(self, change: Procedure[bool], action: str, actor: str, detail: str) -> bool:
         async def change_and_record(tx: Transaction) -> bool:

@@ -30,7 +30,7 @@ from postroom.message import Entry
 from postroom.store import Addressed, StoreFeatures, Swept
 from postroom.store.lane import Lane
 from postroom.store.outcome import Settled
-from postroom.store.reserved_rows import all_workers
+from postroom.store.reserved_ids import all_workers
 from postroom.store.statement import Statement
 from postroom.store.workers import Worker
 from postroom.stores.polling import settling, sweeping
@@ -252,10 +252,11 @@ class SqliteStore(SqlStore):
     async def record_worker(self, worker: Worker, *, forget: Collection[str]) -> Mapping[str, str]:
         """Write a heartbeat and delete the named workers; return who has cancelled its attempts."""
         files = self._worker_files
-        if worker.running or worker.name in self._workers_with_files:
+        may_be_locked = bool(worker.running or worker.pause_reason)
+        if may_be_locked or worker.name in self._workers_with_files:
             self._workers_with_files.add(worker.name)
             requests = await asyncio.to_thread(files.record, worker, self._clock.now())
-            if worker.running:
+            if may_be_locked:
                 return requests
         await super().record_worker(worker, forget=forget)
         if forget or worker.name in self._workers_with_files:

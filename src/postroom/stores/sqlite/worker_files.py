@@ -1,4 +1,4 @@
-"""Keep the heartbeats of workers with running attempts, and requests to cancel, in files.
+"""Keep the heartbeats of busy or paused workers, and requests to cancel, in files.
 
 A handler's transaction holds SQLite's only write lock, so nobody could write them to a table. The
 directory is beside the database, and exists only while it has a file.

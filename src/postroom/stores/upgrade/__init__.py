@@ -8,12 +8,12 @@ from contextlib import suppress
 
 from postroom.errors import OperationError
 from postroom.stores.sql.queries import Migration
-from postroom.stores.upgrade import consumers, limits, pauses, prunes, waits
+from postroom.stores.upgrade import consumers, gaps, limits, pauses, prunes, waits
 from postroom.stores.upgrade.plain_sql import PlainSql
 
 __all__ = ["PlainSql", "alive", "convert", "require_stopped"]
 
-_SUBJECTS = (consumers, pauses, prunes, limits, waits)
+_SUBJECTS = (consumers, pauses, prunes, limits, waits, gaps)
 """Each has `convert`, which can be repeated, and `delete_old_rows`."""
 _NAMED = 5
 

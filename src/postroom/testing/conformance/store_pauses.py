@@ -2,7 +2,7 @@
 
 import asyncio
 
-from postroom.store import MAX_PAUSE_REASON, Pause
+from postroom.store import MAX_PAUSE_REASON, GapRecord, Pause
 from postroom.testing.conformance.stage import SECOND, Stage, StoreHooks
 
 
@@ -42,3 +42,26 @@ class PausingTests(StoreHooks):
         assert sorted(changed) == [False, True]
         (pause,) = await store.pauses()
         assert (pause.route, pause.reason, pause.cause) == (route, reason, "failover")
+
+    async def test_the_resume_of_a_pause_for_pruned_ids_is_recorded(self, stage: Stage) -> None:
+        store = stage.store
+        await store.pause("inbox:billing", actor="retention", reason="", cause="pruned_ids")
+        await store.pause("inbox:mail", actor="ann", reason="")
+
+        for pause in await store.pauses():
+            await store.resume(pause.route, actor="ann", reason="")
+
+        assert (await store.pruned()).accepted_at == {"billing": await store.now()}
+
+    async def test_gaps_are_recorded_and_audited(self, stage: Stage) -> None:
+        gap = GapRecord(
+            "billing", "orders", "Protokoll ü", 3, 2**40, is_certain=True, is_cleared=False
+        )
+        cleared = gap._replace(end=5, is_cleared=True)
+
+        for record in (gap, gap, cleared):
+            await stage.store.record_gap(record, actor="ann")
+
+        assert set(await stage.store.gaps()) == {gap, cleared}
+        audit = [(line.action, line.count) for line in await stage.store.audit(limit=2)]
+        assert audit == [("clear-gap", 2), ("gap", 2**40 - 3)]

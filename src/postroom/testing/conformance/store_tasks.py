@@ -5,7 +5,7 @@ from dataclasses import replace
 from postroom.message import State
 from postroom.store import Kept, ScheduleRecord, inbox_route
 from postroom.store.outcome import Settled
-from postroom.store.reserved_rows import all_workers
+from postroom.store.reserved_ids import all_workers
 from postroom.store.tasks import DeadWithHook
 from postroom.store.workers import fingerprint
 from postroom.testing.conformance.stage import SECOND, Stage, StoreHooks, message
