@@ -1,10 +1,8 @@
 """Read and write the pauses of routes, consumers and periodic tasks."""
 
 from postroom._internal.clock import nearest_moment
-from postroom.store import consumer_of
 from postroom.store.lane import Pause, PauseCause
 from postroom.stores.sql.dialect import Transaction
-from postroom.stores.sql.retention import record_cutoff
 
 
 async def add(tx: Transaction, route: str, cause: PauseCause, actor: str, reason: str) -> bool:
@@ -18,8 +16,6 @@ async def add(tx: Transaction, route: str, cause: PauseCause, actor: str, reason
 
 async def remove(tx: Transaction, route: str) -> bool:
     """Remove the route's pause, if it has one."""
-    if any(pause.route == route and pause.cause == "pruned_ids" for pause in await read(tx)):
-        await record_cutoff(tx, "accepted", consumer_of(route) or "", await tx.value("store-time"))
     return bool(await tx.change("resume", route=route))
 
 

@@ -25,6 +25,7 @@ from postroom.store import (
     Query,
     Stats,
     Store,
+    consumer_of,
     inbox_route,
 )
 from postroom.store.browsing import Checksum, DeadRows, Participants, Place
@@ -530,7 +531,13 @@ class SqlStore(SqlWriter):
 
     async def resume(self, route: str, *, actor: str, reason: str) -> bool:
         """Remove the route's pause; return False if it has none."""
-        remove = partial(pauses.remove, route=route)
+
+        async def remove(tx: Transaction) -> bool:
+            if (route, "pruned_ids") in {(one.route, one.cause) for one in await pauses.read(tx)}:
+                now = await tx.value("store-time")
+                await retention.record_cutoff(tx, "accepted", consumer_of(route) or "", now)
+            return await pauses.remove(tx, route)
+
         return await self._audited(remove, "resume", actor, pause_detail(route, reason))
 
     async def pauses(self) -> Sequence[Pause]:
