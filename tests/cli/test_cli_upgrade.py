@@ -235,7 +235,8 @@ def test_the_migration_grants_what_was_optional_and_doctor_names_a_revoked_grant
 def test_doctor_expects_the_documented_grants_of_postgresql():
     (role,) = documented("postgresql", r"(?s)^-- The relay\..*?\n\n")
     always, *by_feature = re.split(r"(?m)^-- (?!The relay)", role)
-    (for_consumers,) = (part for part in by_feature if part.startswith("for consumers:"))
+    by_default = ("for consumers:", "to find lost messages:", "for that check")
+    for_consumers = "".join(part for part in by_feature if part.startswith(by_default))
 
     def by_table(lines):
         granted = re.findall(r"grant (.+) on (postroom\..+) to", lines)

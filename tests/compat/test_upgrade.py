@@ -110,7 +110,9 @@ async def test_one_stop_and_the_way_back(shop):
 
 
 async def test_a_frozen_worker_and_a_late_one_repeat_and_reorder_nothing(shop):
+    await shop.stop("producer")  # a busy worker always has a transaction
     await shop.freeze("old")
+    shop.start_producer("producer", shop.old)
     while "are alive" in await run(shop, NEW, "RELAY", "doctor", code=1):
         await asyncio.sleep(1)
     await migrate(shop)

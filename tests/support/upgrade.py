@@ -188,16 +188,17 @@ class Deployment:
                 await until(self._has_no_locks, within=1)
                 return
             self.signal(name, signal.SIGCONT)
-            await asyncio.sleep(0.05)
+            await asyncio.sleep(0.7)
 
     def _has_no_locks(self):
-        if self.driver == "sqlite":
-            with suppress(sqlite3.OperationalError):
-                for file in ("shop.db", "broker.db"):
-                    with closing(sqlite3.connect(self.folder / file, timeout=0)) as connection:
-                        connection.execute("begin immediate")
-                return True
+        try:
+            for file in self.folder.glob("*.db"):  # the broker's, and perhaps the store's
+                with closing(sqlite3.connect(file, timeout=0)) as connection:
+                    connection.execute("begin immediate")
+        except sqlite3.OperationalError:
             return False
+        if self.driver == "sqlite":
+            return True
         sessions = {
             "postgresql": "pg_stat_activity where xact_start is not null "
             "and pid <> pg_backend_pid() and datname = current_database()",

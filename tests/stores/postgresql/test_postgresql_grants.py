@@ -15,10 +15,12 @@ import pytest
 from postroom.desk.desk import Desk
 from postroom.errors import StoreError
 from postroom.message import CLAIMS, Message, State
-from postroom.store import Failure, Kept, Query
+from postroom.store import Failure, GapRecord, Kept, Query
+from postroom.store.consumers import NEVER, ConsumerRecord, MoveRecord, SubscriptionRecord
 from postroom.store.erasing import Subject
 from postroom.store.lane import Lane
 from postroom.store.outcome import Dead, Retry, Settled
+from postroom.store.reconciling import LossCheck
 from postroom.store.tasks import ScheduleRecord
 from postroom.store.workers import Worker
 from postroom.stores.postgresql import PostgresqlStore
@@ -237,6 +239,13 @@ async def relay(staff: RestrictedRole) -> None:
     assert await store.advance_schedule(replace(schedule, revision=3), [tick], [])
     await woken(staff)
     await beat(store, name, now)
+    await record_consumer(store, name, moves=False)
+    assert await store.pause(name, actor="postroom", reason="")
+    await record_gap(store, name)
+    check = LossCheck(consumer=name, shares_database=True, checked_until=1, checked_at=1)
+    assert await store.save_loss_check(check, previous=None, lost=[third.seq])
+    assert await store.save_loss_check(replace(check, checked_at=2), previous=1)
+    await store.forget_losses(name, [third.seq])
     await store.give(lanes[:1])
     await store.leave(name)
     await prune_automatically(sandbox, store)
@@ -277,17 +286,48 @@ async def beat(store: PostgresqlStore, name: str, now: datetime) -> None:
     await store.record_worker(worker, forget=["another"])
 
 
+async def record_consumer(store: PostgresqlStore, name: str, *, moves: bool) -> None:
+    """Write a consumer's record, and then replace each of its rows."""
+    for version in ("first", "second"):
+        subscription = SubscriptionRecord(type=version, topic="t", handler="h", uses_inbox=True)
+        move = MoveRecord(old=name, new=version, is_arrival=False, started_at=NEVER)
+        record = ConsumerRecord(
+            name=name, group=version, subscriptions=[subscription], moves=[move] * moves
+        )
+        await store.change_consumer(name, lambda *_, record=record: record)
+
+
+async def keep_records(owner: PostgresqlStore, desk: PostgresqlStore, name: str) -> None:
+    """Record a move, give up a lost message, and clear a gap."""
+    await record_consumer(desk, name, moves=True)
+    check = LossCheck(consumer=name, shares_database=True, checked_until=1, checked_at=1)
+    assert await owner.save_loss_check(check, previous=None)
+    assert await desk.save_loss_check(replace(check, checked_at=2), previous=1)
+    await desk.forget_losses(name, [0])
+    await record_gap(desk, name)
+
+
+async def record_gap(store: PostgresqlStore, name: str) -> None:
+    gap = GapRecord(group=name, topic="t", log="", start=1, end=2, is_certain=True, is_cleared=True)
+    await store.record_gap(gap, actor="ada")
+    assert gap in await store.gaps()
+
+
 async def prune_automatically(sandbox: StoreFixture, store: PostgresqlStore) -> None:
     """Prune as a relay with `retention.automatic` does."""
     await sandbox.sql("update postroom_outbox set settled_at = 1 where state = 'sent'")
     await sandbox.sql("insert into postroom_position values (0, 0) on conflict do nothing")
     await sandbox.sql(EXPIRED_CLAIM)
+    await sandbox.sql("delete from postroom_prune")
+    await store.retention_of("shipping")
     async with sandbox.connected() as connection:
+        await run(connection, store.advance("shipping", uuid4().hex, 1))
         for _ in range(150):
             await run(connection, store.mark("shipping", uuid4().hex))
             sandbox.clock.advance(1)
     assert all(await Desk(store, actor="relay").prune_old(sent=SECOND, inbox=SECOND, limit=9))
     assert not await sandbox.sql("select from postroom_position")
+    assert not await sandbox.sql("select from postroom_version")
     assert not await sandbox.sql(CLAIMS_LEFT)
 
 
@@ -308,6 +348,7 @@ async def attend(staff: RestrictedRole) -> None:
     desk = await staff.store()
     await desk.stats()
     await desk.retention_of("shipping")
+    await keep_records(owner, desk, uuid4().hex)
     await owner.record_server("shipping", await owner.server(max_age=0), previous=None, pause=False)
     assert await desk.server_records()
     await resume_task(owner, desk, sandbox.clock.now())

@@ -132,6 +132,9 @@ def changed_defaults(postroom: Postroom, consumers: Sequence[Consumer]) -> Itera
         ("a handler's puts get derived ids", "derive_ids=False"): lambda each: (
             each.derive_ids is None and each.broker is not None
         ),
+        ("a failover that may have lost commits pauses it", 'on_failover="continue"'): (
+            lambda each: each.on_failover == "check" and each.broker is not None
+        ),
         ("one process reads, and the others stand by", "ordered=False"): reads_alone,
         (
             "no write of a handler commits on its own",

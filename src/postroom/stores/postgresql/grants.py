@@ -19,6 +19,10 @@ WORKER = {
     "consumer": "select, insert, delete",
     "subscription": "select, insert, delete",
     "move": "select",
+    "loss_check": "select, insert, update",
+    "loss": "select, insert, delete",
+    "inbox": "select",
+    "prune": "select",
 }
 
 

@@ -166,7 +166,8 @@ begin
                 ('postroom_outbox', 'DELETE', 'select, update', array[
                     cast('postroom_unique' as regclass)
                 ]),
-                -- Earlier releases also ran without the grants of these four rows.
+                -- Earlier releases also ran without the grants of these five rows.
+                ('postroom_relay', 'INSERT', 'select', array[cast('postroom_inbox' as regclass)]),
                 ('postroom_relay', 'INSERT', 'select, insert, update', array[
                     cast('postroom_server' as regclass)
                 ]),
