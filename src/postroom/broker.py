@@ -391,6 +391,8 @@ class QueueStatus:
     """The publish time of the oldest message that is ready, out or delayed."""
     consumers: int | None = None
     """The group's live consumers; None if the broker does not report them."""
+    was_read: bool = field(default=False, compare=False)
+    """Whether the group is known to have received a message, so that it is some consumer's."""
     owners: Mapping[str, Sequence[int]] | None = field(default=None, hash=False)
     """The partitions of each live consumer; None without partitions, or if it is not reported."""
     stranded: str | None = None
@@ -660,10 +662,6 @@ class HasBacklog(BaseBroker):
         queues = [queue for queue in listed if queue.topic in (ALL_TOPICS, *topics)]
         oldest_at = min((queue.oldest_at for queue in queues if queue.oldest_at), default=None)
         return (sum(queue.ready + queue.out for queue in queues), oldest_at) if queues else None
-
-    async def count_members(self, group: str) -> int:
-        """Return the group's subscribers, if `QueueStatus.consumers` may omit some; else 0."""
-        return 0
 
     def group_name(self, group: str) -> str:
         """Return the broker's name for the group, by which another `Source` could name it."""

@@ -9,6 +9,7 @@ import pytest
 
 from postroom import Consumer, Message, Postroom, Relay, Route, Settings
 from postroom.brokers.memory import MemoryBroker
+from postroom.consumer.records import Recorder
 from postroom.message import State
 from postroom.operations import Operations
 from postroom.retry import RetryPolicy
@@ -73,7 +74,7 @@ class Shop:
         await app.broker.apply_topology({each.group: each.topics for each in consumers})
         relay = Relay(self.store, app.broker, routes=app.routes, clock=self.clock)
         await relay.step()
-        while await self.store.find(Query(states=[State.READY]), limit=1):
+        while await self.store.find(Query(states=[State.READY], route="default"), limit=1):
             await relay.step()
         await relay.leave()
         async with asyncio.TaskGroup() as group:
@@ -92,12 +93,19 @@ class Shop:
 
     async def reconcile(self, *consumers):
         result = await Operations(self.app).reconcile(consumers=consumers)
-        return [notice.message for notice in result.warnings if notice.code == "topic_not_read"]
+        return result.missing
+
+    async def record(self, *consumers):
+        """Let the consumers' records show their topics."""
+        for consumer in consumers:
+            await Recorder(consumer.within(self.app.routes), self.app.broker).start(owns_group=True)
+        self.clock.advance(timedelta(seconds=1))
 
 
 async def test_doctor_warns_of_a_scheduled_message_and_its_advice_delivers_it(shop):
     async with shop.deployed(shop.old):
         shop.put(b"scheduled", deliver_at=TOMORROW)
+        await shop.record(shop.consumer())
         assert await shop.doctor(shop.consumer()) == []
 
     async with shop.deployed(shop.new):
@@ -113,32 +121,37 @@ async def test_doctor_warns_of_a_scheduled_message_and_its_advice_delivers_it(sh
         await shop.send(both, handled=2)
 
         assert sorted(shop.handled) == [b"new", b"scheduled"]
-        assert await shop.doctor(shop.consumer()) == await shop.reconcile(shop.consumer()) == []
+        assert await shop.doctor(shop.consumer()) == []
+        assert await shop.reconcile(shop.consumer()) == 0
 
 
-async def test_reconcile_warns_of_a_message_that_was_sent_to_the_old_topic(shop):
+async def test_a_message_that_was_sent_to_the_old_topic_is_missing_and_can_be_repaired(shop):
     async with shop.deployed(shop.old):
         shop.put(b"old")
         shop.put(b"scheduled", deliver_at=TOMORROW)
         await shop.send(shop.consumer(), handled=1)
 
     async with shop.deployed(shop.new):
-        assert await shop.reconcile(shop.consumer()) == []
+        assert await shop.reconcile(shop.consumer()) == 0
         shop.pass_two_days()
         await shop.send(handled=1)
+        await shop.app.broker.apply_topology({"billing": [shop.new]})
 
-        [warning] = await shop.reconcile(shop.consumer())
-        assert f"1 message of {PAID} from the topic {shop.old}" in warning
+        report = await Operations(shop.app).reconcile(
+            consumers=[shop.consumer()], include_in_flight=True
+        )
+        assert report.missing == 1, report
+        await Operations(shop.app).repair(report).apply(actor="ann")
+        await shop.send(shop.consumer(), handled=2)
 
-        both = shop.consumer(shop.old, shop.new)
-        await shop.send(both, handled=2)
-        assert await shop.reconcile(both) == await shop.reconcile(shop.consumer()) == []
+    assert shop.handled == [b"old", b"scheduled"]
 
 
 async def test_a_dead_message_counts_and_each_consumer_needs_the_old_topic():
     shop = Shop()
     async with shop.deployed("old", retry=RetryPolicy(max_attempts=1)) as app:
         shop.put()
+        await shop.record(shop.consumer(), shop.consumer(name="mail"))
         refusing = MemoryBroker(max_message_bytes=1)
         await refusing.open()
         await Relay(shop.store, refusing, routes=app.routes).step()
@@ -148,15 +161,6 @@ async def test_a_dead_message_counts_and_each_consumer_needs_the_old_topic():
         [warning] = await shop.doctor(shop.consumer("old", "new"), shop.consumer(name="mail"))
 
     assert "so mail would miss them" in warning.problem
-
-
-async def test_a_producer_without_the_consumers_gets_a_note():
-    shop = Shop()
-    async with shop.deployed(None):
-        shop.put(deliver_at=TOMORROW)
-
-    async with shop.deployed("new"):
-        assert [finding.severity for finding in await shop.doctor()] == ["note"]
 
 
 @pytest.mark.parametrize(
@@ -173,9 +177,10 @@ async def test_topics_that_put_has_chosen_are_not_reported(put_topics, consumer_
     shop = Shop()
     consumers = [shop.consumer(topic, name=topic or "billing") for topic in consumer_topics]
     async with shop.deployed("orders", allow_no_subscribers=True) as app:
+        await shop.record(*consumers)
         for topic in put_topics:
             shop.put(topic=topic)
 
         assert await shop.doctor(*consumers) == []
         assert (await Relay(shop.store, app.broker, routes=app.routes).step()).sent == 2
-        assert not consumers or await shop.reconcile(*consumers) == []
+        assert not consumers or await shop.reconcile(*consumers) == 0

@@ -189,3 +189,16 @@ def test_a_rename_is_recognized_although_the_function_has_a_new_name_too(cli, co
     result = cli("--app", "versions:rewritten", *command)
 
     assert "move billing invoicing" in " ".join((result.out + result.err).split())
+
+
+def test_a_changed_broker_is_refused_until_it_is_adopted(cli, empty_shop):
+    path = empty_shop.path / "versions.py"
+    path.write_text(path.read_text().replace("sqlite:///broker.db", "sqlite:///other-broker.db"))
+    run = ("--app", "versions:old", "run", "--until-empty")
+
+    refused = cli(*run)
+    adopted = cli("--app", "versions:old", "topology", "--adopt", "billing")
+
+    assert refused.code != 0
+    assert "`postroom topology --adopt billing`" in " ".join(refused.err.split())
+    assert (adopted.code, cli(*run).code) == (0, 0)

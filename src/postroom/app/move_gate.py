@@ -1,7 +1,7 @@
 """Keep a consumer from starting while its start would repeat or lose effects.
 
 It records a pause, which `postroom move` or `postroom resume` ends. Unlike a paused consumer, a
-waiting one sends no heartbeat, so it does not block the move, and the workers' records still show
+waiting one sends no heartbeat, so it does not block the move, and its record still shows
 the handlers from before the deployment.
 """
 
@@ -14,11 +14,12 @@ from typing import Literal
 from postroom import events
 from postroom._observers import Observers
 from postroom.broker import Broker
-from postroom.checks.takeovers import awaited_move, moved_handlers
+from postroom.checks.takeovers import awaited_move, awaited_return, older_code, takeovers
 from postroom.consumer import Consumer
 from postroom.errors import StoreError, StoreUnavailable
 from postroom.relay.pauses import PauseState
 from postroom.store import MAX_PAUSE_REASON, Pause, Store, inbox_route, pauses_by_route
+from postroom.store.consumers import ConsumerRecord
 
 _POLL = timedelta(seconds=1)
 _ACTOR = "postroom"
@@ -77,20 +78,20 @@ class MoveGate:
         consumer = self._consumer
         if self._waiting_since is not None and self._route in await pauses_by_route(store):
             return False
-        if old_code := await moved_handlers(store, consumer):
-            reason: str | None = f"{old_code.problem}; {old_code.fix}"
-        else:
-            reason = await awaited_move(
-                store,
-                consumer,
-                self._broker,
-                known=[*self._others, consumer],
-                application=self._application,
-                waiting_since=self._waiting_since,
-            )
+        if not (records := await store.consumers()):
+            return True
+        own = (record for record in records if record.name == consumer.name)
+        record, now = next(own, ConsumerRecord(name=consumer.name)), await store.now()
+        known = [*self._others, consumer]
+        found = takeovers(records, await store.workers(), known, self._application)
+        old_code = older_code(record, consumer, now)
+        reason = (
+            old_code
+            or awaited_move(record, found, now, self._waiting_since)
+            or awaited_return(record, consumer, self._broker)
+        )
         if reason is None:
             return True
-        now = await store.now()
         stored_reason = reason.encode()[:MAX_PAUSE_REASON].decode(errors="ignore")
         with suppress(StoreError):  # it waits even so, and tries again
             await store.pause(
@@ -100,7 +101,7 @@ class MoveGate:
                 cause="older_code" if old_code else "missing_move",
             )
             if old_code:
-                return True  # it starts paused; its heartbeat tells a later move that it has run
+                return True  # it starts paused; its record tells a later move that it has run
         if self._waiting_since is None:
             self._waiting_since = now
             # As for a consumer that starts paused, so that the process becomes ready.

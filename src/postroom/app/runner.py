@@ -9,6 +9,7 @@ from functools import partial
 import postroom.consumer.runtime  # noqa: F401 - before a relay runs, which a later import would block
 from postroom._gap_log import accepted_losses
 from postroom._internal.tasks import cancel_until_done, task_group, unless_stopped
+from postroom.app.binding_gate import BindingGate
 from postroom.app.loss_watch import ROUND, LossWatch
 from postroom.app.move_gate import MoveGate
 from postroom.app.no_broker import NoBroker
@@ -83,6 +84,7 @@ class Runner:
             observers=resources.observers,
             name=None if name is None else unique_name(name),
             outbox=resources.name,
+            gate=BindingGate(resources, list(dict.fromkeys([*known, *self.application]))),
         )
 
     async def run_relay(

@@ -57,6 +57,7 @@ def total(parts: Sequence[QueueStatus]) -> QueueStatus:
         out=sum(one.out for one in parts),
         delayed=sum(one.delayed or 0 for one in parts),
         oldest_at=min((one.oldest_at for one in parts if one.oldest_at), default=None),
+        was_read=any(one.was_read for one in parts),
         gaps=tuple(gap for part in parts for gap in part.gaps),
     )
 

@@ -17,6 +17,7 @@ from postroom.connections.outages import disk_full, outage
 from postroom.consumer import Consumer
 from postroom.consumer.failures import reason_without_sql
 from postroom.consumer.receiving.checks import refusals, unsupported_names
+from postroom.consumer.receiving.groups import group_refusal
 from postroom.consumer.transactions.checks import (
     MISMATCH,
     MISMATCH_FIX,
@@ -64,6 +65,7 @@ async def subscription(
     found = list(unsupported_names(consumer, broker))
     with suppress(StoreError):  # the checks of the store report it
         found[:0] = await refusals(consumer, broker, accept_losses)
+        found[:0] = filter(None, [await group_refusal(consumer, broker)])
     if consumer.topics:
         check = with_defaults(broker).check_subscription
         found += await check(consumer.group, consumer.topics, repair=False)

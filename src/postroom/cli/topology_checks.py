@@ -3,6 +3,7 @@
 import asyncio
 from collections.abc import Collection, Mapping, Sequence
 from contextlib import AsyncExitStack, suppress
+from dataclasses import replace
 from functools import partial
 
 from postroom.broker import APPLY, Broker, HasDeadLetters, HasTopology, Move
@@ -144,6 +145,17 @@ async def record_bindings(consumer: Consumer, broker: Broker) -> None:
     except (PostroomError, TimeoutError) as error:
         reason = error.reason if isinstance(error, PostroomError) else "it did not answer"
         eprint(f"note: the database of {consumer.name} has not recorded its topics: {reason}")
+    finally:
+        await store.close()
+
+
+async def adopt_group(store: Store, name: str) -> None:
+    """Let the consumer's next worker take its group as it is, and record its broker."""
+    try:
+        await store.open()
+        await store.change_consumer(
+            name, lambda record, _: replace(record, owns_group=True, location=None)
+        )
     finally:
         await store.close()
 

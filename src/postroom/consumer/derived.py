@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING
 
 from postroom._derived_ids import DerivedIds
 from postroom._internal.patterns import is_pattern, matches_pattern
-from postroom.broker import UsesExisting, with_defaults
+from postroom.broker import Broker, UsesExisting, with_defaults
 from postroom.consumer.options import ConsumerOptions
 from postroom.message import Limits, Message
 from postroom.route import Routes, reaches_twice
@@ -79,6 +79,12 @@ def subscribes_to(consumer: ConsumerOptions, topic: str) -> bool:
     topics = consumer.topics
     patterns = filter(is_pattern, topics)
     return topic in topics or any(matches_pattern(pattern, topic) for pattern in patterns)
+
+
+def gets_history(consumer: ConsumerOptions, broker: Broker) -> bool:
+    """Return whether a new group of the consumer receives the messages of the past."""
+    is_log = with_defaults(broker).retains_messages and not broker.features.retention_is_ttl
+    return is_log and consumer.source.start != "latest"
 
 
 def introduce_consumer(consumer: ConsumerOptions, broker: object) -> None:

@@ -30,10 +30,9 @@ from postroom.consumer.attempts.stats import moments
 from postroom.consumer.concurrency import runs_in_sequence, slot_count
 from postroom.consumer.failures import CancelledByRequest, reason_of, warning
 from postroom.consumer.skip_advice import ENOUGH, Advice, skip_advice
-from postroom.consumer.type_history import type_histories
 from postroom.errors import StoreError, StoreUnavailable
 from postroom.store import Store
-from postroom.store.workers import RunningAttempt, TypeHistory, Worker, fingerprint
+from postroom.store.workers import RunningAttempt, Worker, fingerprint
 
 _WorkerState = Literal["running", "stopping", "stopped"]
 _RUNNING_TICKS = 2
@@ -73,9 +72,6 @@ class Heartbeat:
         self._outages = parts.outages
         self._adopted: set[str] = set()
         """The ended workers whose counts it has taken over, until their records are deleted."""
-        self._history: Sequence[TypeHistory] = ()
-        self._clock_offset = timedelta(0)
-        """How far this process's clock is ahead of the store's, whose times the history has."""
         self._advised: set[str] = set()
         self._peers_at = 0.0
         self._was_suspect = False
@@ -252,9 +248,6 @@ class Heartbeat:
                 self._stats.adopt(worker, now)
                 self._rules.adopt(worker.rules)
         self._adopted = {worker.name for worker in ours}
-        histories = type_histories(ours, self._history).values()
-        self._history = [history for history in histories if now - history.last_at < _KEEP_OTHERS]
-        self._clock_offset = self._options.clock.now() - now
         others = [worker for worker in ended if worker.consumer != self._options.name]
         others = [worker for worker in others if now - worker.seen_at > _KEEP_OTHERS]
         return [worker.name for worker in (*ours, *others)]
@@ -309,7 +302,6 @@ class Heartbeat:
             rules=self._rules.stats(),
             effects=self._skips.effects,
             last_effect_at=moment(last_effect_at) if math.isfinite(last_effect_at) else None,
-            history=[history.shifted(self._clock_offset) for history in self._history],
             subscriptions=self._subscriptions,
             pausing=[pausing.describe(message_id, moment) for message_id in pausing_ids],
             finished_until_at=moment(self._finished_until()),

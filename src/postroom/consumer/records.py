@@ -146,11 +146,11 @@ class Recorder:
         self._handlers = {each.fingerprint: each.handler for each in declared.subscriptions}
         self.fingerprints = (declared.fingerprint, *self._handlers)
         """For the worker's heartbeats."""
-        self._has_started = False
+        self.has_started = False
 
     async def start(self, *, owns_group: bool = False) -> None:
         """Record the worker's start. Raises StoreError, unless the mode needs no store."""
-        if self._has_started:
+        if self.has_started:
             return
         self._declared = replace(self._declared, owns_group=owns_group)
         try:
@@ -158,14 +158,14 @@ class Recorder:
         except StoreError as error:
             if isinstance(error, StoreUnavailable) or self._options.mode != "broker":
                 raise
-        self._has_started = True
+        self.has_started = True
 
     async def run(self) -> None:
         """End the subscriptions that peers leave behind, until cancelled."""
         while True:
-            await asyncio.sleep(_REFRESH_SECONDS if self._has_started else _RETRY_SECONDS)
+            await asyncio.sleep(_REFRESH_SECONDS if self.has_started else _RETRY_SECONDS)
             with suppress(StoreError):  # the consumer reports an outage itself
-                if self._has_started:
+                if self.has_started:
                     await self._update()
                 elif not self._declared.location:  # a subscription has its own retries
                     await self.start()
@@ -173,10 +173,12 @@ class Recorder:
     async def _update(self) -> None:
         store, name = self._options.store, self._options.name
         record = await consumer_record(store, name)
-        if record.retired_at and self._has_started:
+        if record.retired_at and self.has_started:
             return  # this worker was frozen, and counted as stopped
         current = [each for each in record.subscriptions if each.started_at and not each.until]
-        others = {each.fingerprint for each in (record, *current)} - {*self.fingerprints}
+        others = {record.fingerprint, *(each.fingerprint for each in current)} - {
+            *self.fingerprints
+        }
         workers = await store.workers() if others else ()
         peers = [worker for worker in workers if worker.consumer == name]
         left = others.difference(*(peer.subscriptions for peer in peers if peer.is_alive))
@@ -190,7 +192,8 @@ class Recorder:
         """`left` has the fingerprints that no live worker has."""
         declared = self._declared
         is_own = record.fingerprint == declared.fingerprint
-        if is_own or record.fingerprint in left or record.location is None:
+        is_free = record.fingerprint in left or record.location is None
+        if is_own or is_free or declared.owns_group > record.owns_group:
             owns_group = declared.owns_group or (is_own and record.owns_group)
             record = with_group(replace(declared, owns_group=owns_group), record, now)
         types = {each.type for each in declared.subscriptions}
@@ -201,7 +204,7 @@ class Recorder:
                 pass
             elif (handler := self._handlers.get(period.fingerprint)) is not None:
                 changes["started_at"] = period.started_at or now
-                if not self._has_started:  # or old and new workers would overwrite each other
+                if not self.has_started:  # or old and new workers would overwrite each other
                     changes["handler"] = handler
             elif period.fingerprint in left:
                 ended_at = None if period.type in types else last_run(period, peers)

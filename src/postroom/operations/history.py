@@ -10,10 +10,10 @@ from typing import Any, NamedTuple
 
 from postroom._internal.clock import to_micros
 from postroom.consumer import Consumer
-from postroom.consumer.type_history import INBOX_PRECISION
 from postroom.operations.sources import Database, Sources
 from postroom.store import POSITIONS_KEPT, AuditRecord, Store, consumer_of
 from postroom.store.audit_reader import AuditReader
+from postroom.store.consumers import INBOX_PRECISION
 from postroom.store.reconciling import SentRow
 
 _NEVER = datetime(1970, 1, 1, tzinfo=UTC)

@@ -19,7 +19,7 @@ These are the codes of a `Notice`, by subject:
   `running_skipped`.
 - What a reconcile, repair or rehearsal could not decide, or left out: `unknown`, `backlog`,
   `not_checked`, `not_sampled`, `order`, `nothing_compared`, `none_sent`, `before_subscription`,
-  `topic_not_read`, `never_seen`, `skipped`.
+  `never_seen`, `skipped`.
 - What an erasure leaves, or why it ended early: `messages_left`, `mentions_kept`, `pause_reason`,
   `in_flight` (also of a discard), `running`, `other_outboxes`, `in_archive`,
   `archive_not_searched`, `stopped`.

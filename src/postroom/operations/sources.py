@@ -28,6 +28,7 @@ from postroom.operations.groups import consumer_of_group, introduce, own_queues
 from postroom.operations.notices import Notice, broker_title, has_outage
 from postroom.operations.selection import known_consumers
 from postroom.store import Query, Store, inbox_route
+from postroom.store.consumers import ConsumerRecord
 
 _OTHER_DATABASE = "if the consumer has its own database, set POSTROOM_STORE to that"
 
@@ -81,6 +82,8 @@ class Sources:
         """The database of each given consumer."""
         self.discovered: dict[str, Database] = {}
         """The database of each other consumer that a status found only outside `main`."""
+        self.records: Sequence[ConsumerRecord] = ()
+        """Those that a status has read."""
         self.warnings: list[Notice] = []
         self.unlisted: dict[str, str] = {}
         """The driver of each broker whose queues cannot be listed."""

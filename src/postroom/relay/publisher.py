@@ -73,16 +73,35 @@ class RelayBroker(Publisher, Protocol):
         ...
 
 
+class TopicGate(Protocol):
+    """Tells which messages must not be published yet."""
+
+    async def update(self) -> bool:
+        """Return whether any must wait."""
+        ...
+
+    def reason(self, route: Route, message: Message) -> str | None:
+        """Return why this message must wait."""
+        ...
+
+
 class BrokerCarrier:
     """A carrier that publishes to a broker."""
 
-    def __init__(self, broker: RelayBroker, route: Route, outbox: str | None = None) -> None:
+    def __init__(
+        self,
+        broker: RelayBroker,
+        route: Route,
+        outbox: str | None = None,
+        gate: TopicGate | None = None,
+    ) -> None:
         """Publish to `broker` with the settings of `route`, from the outbox of this name."""
         if route.per_outbox and outbox is None:
             raise SettingsError(
                 f"route {route.name!r} has per_outbox, but this outbox has no name: list it under "
                 "[outboxes], or set `outbox_name`"
             )
+        self._route, self._gate = route, gate
         self._labels = {} if outbox is None else {OUTBOX: outbox}
         self._prefix = f"{outbox}." if route.per_outbox else ""
         self._broker = driver = with_defaults(broker)
@@ -115,14 +134,19 @@ class BrokerCarrier:
             ]
         if self._source is not None:
             messages = [event_of(message, self._source) for message in messages]
-        if not self._checks_fields and any(FIELDS in message.headers for message in messages):
-            return await self._publish_without_fields(messages, timeout)
+        is_gated = self._gate is not None and await self._gate.update()
+        if is_gated or (not self._checks_fields and any(FIELDS in one.headers for one in messages)):
+            return await self._publish_some(messages, timeout)
         return await self._publish(messages, timeout=timeout)
 
-    async def _publish_without_fields(
-        self, messages: Sequence[Message], timeout: timedelta
-    ) -> list[Answer]:
-        """Refuse the messages with broker fields, which this driver would send as a header."""
+    def _check(self, message: Message) -> None:
+        """Refuse what must wait, and broker fields that this driver would send as a header."""
+        if self._gate is not None and (reason := self._gate.reason(self._route, message)):
+            raise RefusedForNow(reason, count_attempt=False)
+        if not self._checks_fields:
+            self._broker.check_fields(message)
+
+    async def _publish_some(self, messages: Sequence[Message], timeout: timedelta) -> list[Answer]:
         refusals: dict[int, Answer] = {}
         stopped_keys = set()
         for index, message in enumerate(messages):
@@ -130,8 +154,8 @@ class BrokerCarrier:
                 refusals[index] = NotAttempted("an earlier message of its key was refused")
                 continue
             try:
-                self._broker.check_fields(message)
-            except RefusedForGood as error:
+                self._check(message)
+            except (RefusedForGood, RefusedForNow) as error:
                 refusals[index] = error
                 if message.key is not None and not self._is_pipelined:
                     stopped_keys.add(message.key)
@@ -145,12 +169,15 @@ class BrokerCarrier:
 
 
 def carrier_of(
-    destination: RelayBroker | Carrier, route: Route, outbox: str | None = None
+    destination: RelayBroker | Carrier,
+    route: Route,
+    outbox: str | None = None,
+    gate: TopicGate | None = None,
 ) -> Carrier:
     """Return `destination` if it is a carrier; otherwise wrap the broker in one."""
     if isinstance(destination, Carrier):
         return destination
-    return BrokerCarrier(destination, route, outbox)
+    return BrokerCarrier(destination, route, outbox, gate)
 
 
 def error_of(answer: BrokerError | Retry | Dead) -> str:

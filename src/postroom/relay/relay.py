@@ -11,7 +11,7 @@ from postroom.message import State
 from postroom.relay.dispatcher import Dispatcher
 from postroom.relay.lane_owner import LaneOwner
 from postroom.relay.options import RelayOptions
-from postroom.relay.publisher import Carrier, RelayBroker, carrier_of
+from postroom.relay.publisher import Carrier, RelayBroker, TopicGate, carrier_of
 from postroom.relay.results import Step
 from postroom.relay.server_watch import ServerWatch
 from postroom.route import DEFAULT_BROKER, Route, Routes
@@ -31,7 +31,7 @@ class Relay(LaneOwner):
 
     name: str
 
-    def __init__(
+    def __init__(  # noqa: PLR0913
         self,
         store: Store,
         broker: RelayBroker | Carrier,
@@ -43,6 +43,7 @@ class Relay(LaneOwner):
         clock: Clock | None = None,
         name: str | None = None,
         outbox: str | None = None,
+        gate: TopicGate | None = None,
     ) -> None:
         """Create a relay from `store` to `broker`; both must already be open.
 
@@ -52,7 +53,8 @@ class Relay(LaneOwner):
         `name` must be unique among all relays that ever run. The default consists of the host name,
         the process id and a suffix: a random part and the release, which `doctor` reads. A forked
         process adds its own id and suffix to either.
-        `outbox` is sent in the header `postroom-outbox`.
+        `outbox` is sent in the header `postroom-outbox`. `Postroom` passes a `gate` that holds back
+        the types which a group does not receive yet.
         """
         check_arguments(
             Relay.__init__,
@@ -70,7 +72,7 @@ class Relay(LaneOwner):
         super().__init__(store, options, observers, clock, name)
         by_name = {DEFAULT_BROKER: broker, **(brokers or {})}
         self._workers = [
-            self._dispatcher(route, carrier_of(_broker_of(route, by_name), route, outbox))
+            self._dispatcher(route, carrier_of(_broker_of(route, by_name), route, outbox, gate))
             for route in (Routes() if routes is None else routes)
             if route.uses_broker
         ]

@@ -2,7 +2,7 @@
 
 import hashlib
 from collections.abc import Sequence
-from dataclasses import dataclass, replace
+from dataclasses import dataclass
 from datetime import datetime, timedelta
 from typing import Literal, NamedTuple
 
@@ -100,31 +100,6 @@ class HandlerStats:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class TypeHistory:
-    """When a consumer's workers had a handler for one type."""
-
-    type: str
-    handler: str
-    first_at: datetime
-    last_at: datetime
-    ids_until_at: datetime
-    """A later inbox row is not from this handler; an ignored message gets one too."""
-    last_success_at: datetime | None = None
-    is_given_up: bool = False
-    """Whether a later worker has started without the handler."""
-
-    def shifted(self, offset: timedelta) -> TypeHistory:
-        """Return it with the times of a clock that is ahead by `offset`."""
-        return replace(
-            self,
-            first_at=self.first_at + offset,
-            last_at=self.last_at + offset,
-            ids_until_at=self.ids_until_at + offset,
-            last_success_at=self.last_success_at and self.last_success_at + offset,
-        )
-
-
-@dataclass(frozen=True, slots=True, kw_only=True)
 class SkipCount:
     """The deliveries of one type that ended without an effect, for one reason."""
 
@@ -190,8 +165,6 @@ class Worker:
     effects: int | None = None
     """How many messages took effect; None in a stored record without this count."""
     last_effect_at: datetime | None = None
-    history: Sequence[TypeHistory] = ()
-    """That of the ended workers that it has deleted."""
     subscriptions: Sequence[str] = ()
     """The fingerprints of its group and of its subscriptions; see `store/consumers.py`."""
     pausing: Sequence[PausingMessage] = ()

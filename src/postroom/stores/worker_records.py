@@ -17,7 +17,6 @@ from postroom.store.workers import (
     RuleStats,
     RunningAttempt,
     SkipCount,
-    TypeHistory,
     Worker,
 )
 
@@ -27,7 +26,6 @@ _LISTS: Mapping[str, type] = {
     "finished": FinishedAttempt,
     "skipped": SkipCount,
     "rules": RuleStats,
-    "history": TypeHistory,
     "pausing": PausingMessage,
 }
 

@@ -1,7 +1,6 @@
 """A shop whose consumers change between deployments, with a ledger of its effects."""
 
 import asyncio
-import time
 from collections import Counter, defaultdict
 from contextlib import AsyncExitStack, ExitStack, asynccontextmanager, contextmanager
 from dataclasses import dataclass, field
@@ -121,21 +120,16 @@ class Shop:
                 ):
                     introduce_consumer(consumer, broker)
                     await broker.apply_topology({consumer.group: consumer.topics})
-            started = time.monotonic()
             for consumer in app.consumers:
                 await stack.enter_async_context(app.running_consumer(consumer))
-            yield started
+            yield
 
     @asynccontextmanager
     async def running(self, app):
         """Run the workers during the block."""
-        async with self.starting(app) as started:
+        async with self.starting(app):
             await until(lambda: self.are_recorded(app))
-            startup = time.monotonic() - started
             yield
-            # Consumers share a type only if they overlap for over half of the first one's run.
-            if len(app.consumers) > 1:
-                await asyncio.sleep(started + 2 * startup - time.monotonic())
 
     async def create_foreign_group(self, group, kind):
         async with self.deployed() as app:

@@ -190,10 +190,10 @@ async def test_an_outage_at_the_start_does_not_skip_the_check(shop, monkeypatch)
         raise StoreUnavailable("the database is down")
 
     async with shop.deployed(**RENAMED) as app:
-        monkeypatch.setattr(SqliteStore, "audit", fail)
+        monkeypatch.setattr(SqliteStore, "consumers", fail)
         async with shop.starting(app):
             assert not app.health.report().ready
-            monkeypatch.delattr(SqliteStore, "audit")
+            monkeypatch.delattr(SqliteStore, "consumers")
             await until(app.store.pauses)
             assert await waiting(app)
             assert app.health.report().ready

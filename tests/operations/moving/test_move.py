@@ -14,6 +14,7 @@ from postroom.errors import ConsumerNotFound, InvalidOperation, Undecodable
 from postroom.message import State
 from postroom.operations import Operations
 from postroom.store import inbox_route, periodic_route
+from postroom.store.consumers import ConsumerRecord
 from tests.operations.moving.shop import (
     ACTOR,
     IGNORES,
@@ -351,7 +352,7 @@ async def test_a_move_is_refused_while_a_worker_runs(shop):
 
 @on("postgresql-rabbitmq")
 @pytest.mark.soak
-async def test_the_backlog_of_a_source_moves_only_with_its_declaration(shop):
+async def test_the_backlog_of_a_source_moves_without_its_declaration(shop):
     await shop.create_foreign_group("legacy", "paid")
     options = {"billing": {"source": Source(queue="postroom.legacy")}}
     async with shop.deployed(options=options, billing="paid") as app:
@@ -361,9 +362,6 @@ async def test_the_backlog_of_a_source_moves_only_with_its_declaration(shop):
         await shop.send(app, "paid", rounds=3)
 
     async with shop.deployed(invoicing="paid") as app:
-        with pytest.raises(InvalidOperation, match="keep it in the code for the move"):
-            await shop.move(app, "billing", "invoicing").preview()
-    async with shop.deployed(options=options, billing="", invoicing="paid") as app:
         result = await shop.move(app, "billing", "invoicing").apply(actor=ACTOR)
     async with shop.deployed(invoicing="paid") as app:
         await shop.finish(app, "paid")
@@ -416,7 +414,9 @@ async def test_without_a_record_of_the_old_workers_the_types_must_be_named(shop)
     async with shop.deployed(invoicing="placed paid") as app:
         workers = [worker.name for worker in await app.store.workers()]
         await app.store.consumer_tables().delete_consumer("billing", workers)
-        with pytest.raises(ConsumerNotFound, match="no record of a worker of 'billing'"):
+        converted = ConsumerRecord(name="billing", owns_group=True)  # known by its inbox rows
+        await app.store.change_consumer("billing", lambda *_: converted)
+        with pytest.raises(ConsumerNotFound, match="no record of a handler of 'billing'"):
             await shop.move(app, "billing", "invoicing").preview()
 
         types = [f"{shop.prefix}placed", f"{shop.prefix}paid"]

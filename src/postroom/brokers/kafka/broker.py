@@ -405,10 +405,6 @@ class KafkaBroker(HasTopology, HasBacklog, UsesExisting):
         backlogs = await asyncio.gather(*(self._backlog(*group) for group in groups.items()))
         return [queue for queues in backlogs for queue in queues]
 
-    async def count_members(self, group: str) -> int:
-        """Return the number of the group's members, for `doctor`. Raises BrokerUnavailable."""
-        return await self._admin().count_members(self._names.group(group), self._timeout)
-
     async def drop_group(self, group: str, topics: Sequence[str] | None = None) -> int:
         """Delete a stopped group and its dead-letter topic; return its lag and dead letters.
 

@@ -85,6 +85,7 @@ def read_backlog(
     deleted = []
     with _reading({**config, **_PEEKING}, timeout) as reader:
         committed = reader.committed(reader.all_topics() if partitions is None else partitions)
+        was_read = any(offset >= 0 for offset in committed.values())
         committed.update(starts)
         topics = {topic for (topic, _), offset in committed.items() if partitions or offset >= 0}
         wanted = {*topics, dead_topic} if topics else set()
@@ -102,6 +103,7 @@ def read_backlog(
                 topic=ALL_TOPICS if is_dead else topic,
                 ready=0 if is_dead else count,
                 out=0,
+                was_read=was_read,
                 delayed=0,
                 dead=count if is_dead else 0,
                 oldest_at=min(filter(None, map(times.get, keys)), default=None),

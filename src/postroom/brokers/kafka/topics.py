@@ -221,18 +221,6 @@ class TopicAdmin:
             clear_frames(error.__traceback__)  # they refer to the client
             raise BrokerUnavailable(describe(error_of(error))) from error
 
-    async def count_members(self, group: str, timeout: float) -> int:
-        """Return the number of a group's members; 0 if it cannot be described.
-
-        librdkafka can abort the process if the coordinator disconnects meanwhile (issue 4605).
-        """
-        client = await self._get_client(timeout)
-        futures: dict[str, Future[Any]] = await self._submit(
-            lambda: client.admin.describe_consumer_groups([group], request_timeout=timeout)
-        )
-        error = await self._await_result(client, futures[group], timeout)
-        return len(futures[group].result().members) if error is None else 0
-
     async def delete(self, kind: Literal["group", "topic"], name: str) -> KafkaError | None:
         """Delete a consumer group or a topic; return the error, or None if it is gone."""
         client = await self._get_client(10)

@@ -99,6 +99,7 @@ class Admin:
             delayed=0,  # what waits for a retry counts as out
             dead=dead,
             oldest_at=oldest_at,
+            was_read=int(info["delivered"]["consumer_seq"]) > 0,
         )
 
     async def compare(self, group: str, topics: Sequence[str]) -> tuple[list[str], list[str]]:

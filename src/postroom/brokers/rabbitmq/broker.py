@@ -502,13 +502,6 @@ class RabbitmqBroker(HasTopology, HasDeadLetters, UsesExisting):
         await self._bindings.unmark(group, topics)
         return await self._admin.drop(group, topics)
 
-    async def count_members(self, group: str) -> int:
-        """Return the group's subscribers, for `doctor`; AMQP counts only the active one."""
-        if self._management is None:
-            return 0
-        queue = await self._management.settings("queue", self._names.member_count(group))
-        return len(queue.get("consumer_details", ()))
-
     async def prepare_group(self, topics: Sequence[str], *, group: str) -> None:
         """Declare the group's queue and bindings, if the option `declare` is set.
 

@@ -261,6 +261,7 @@ class Admin:
             delayed=min(waiting, later),
             dead=0,
             oldest_at=min(map(_moment, firsts), default=None),
+            was_read=last != b"0-0",
             consumers=count_readers(map(mapping.named, consumers), names, self._lease),
         )
 

@@ -37,6 +37,7 @@ from postroom.cli.runtime import (
     run,
 )
 from postroom.cli.topology_checks import (
+    adopt_group,
     outbox_rows,
     record_bindings,
     require_no_retries,
@@ -46,7 +47,7 @@ from postroom.cli.topology_checks import (
 )
 from postroom.consumer import Consumer
 from postroom.consumer.derived import introduce_consumer
-from postroom.drivers import broker_of
+from postroom.drivers import broker_of, store_of
 from postroom.errors import PostroomError, SettingsError
 from postroom.operations.members import AnyApp, AnyConsumer, outboxes_of
 from postroom.operations.notices import broker_title, counted
@@ -123,6 +124,12 @@ def topology(
     force: Annotated[
         bool, typer.Option("--force", help="Apply although relays or consumers seem to run.")
     ] = False,
+    adopt: Annotated[
+        str | None,
+        typer.Option(
+            "--adopt", metavar="NAME", help="Only record that this consumer's group is its own."
+        ),
+    ] = None,
     as_json: Json = False,
 ) -> None:
     """Show or create broker resources: exchanges, queues, bindings, streams and consumers.
@@ -134,6 +141,9 @@ def topology(
     settings = global_options(context).settings()
     require_broker(broker, settings.by_broker, "--broker names")
     named = consumers_by_argument(context, paths)
+    if adopt is not None:
+        run(_adopt(context, adopt, [consumer for _, consumer in named]))
+        return
     per_tenant = any(isinstance(one, TenantConsumer) for _, one in named)
     chosen = global_options(context).outbox is not None
     tenants = run(_tenants(context)) if per_tenant or chosen else Results[None]()
@@ -168,6 +178,14 @@ def topology(
     for move in moves:
         eprint(f"moved {move}")
     tenants.exit_if_failed()
+
+
+async def _adopt(context: typer.Context, name: str, consumers: Sequence[AnyConsumer]) -> None:
+    application = global_options(context).app
+    stores = [one.store for one in consumers if isinstance(one, Consumer) and one.name == name]
+    stores += [application.store] if isinstance(application, Postroom) else []
+    await adopt_group(stores[0] if stores else store_of(await chosen_settings(context)), name)
+    eprint(f"consumer {name} takes its group at its next start")
 
 
 async def create_topology(host: AnyApp, consumers: Sequence[AnyConsumer]) -> None:

@@ -11,9 +11,10 @@ from postroom._internal.cache import BoundedCache
 from postroom._internal.patterns import is_misspelled_pattern, is_pattern, matches_pattern
 from postroom._observers import Observers
 from postroom.broker import Subscriber, UsesExisting, with_defaults
-from postroom.consumer.derived import subscribes_to
+from postroom.consumer.derived import is_local, subscribes_to
 from postroom.consumer.failures import warning
 from postroom.consumer.options import ConsumerOptions
+from postroom.consumer.receiving.groups import group_refusal, is_foreign
 from postroom.consumer.records import Recorder
 from postroom.consumer.topics import keyed_types
 from postroom.consumer.versions import IgnoreStale
@@ -190,6 +191,9 @@ class SubscriptionChecks:
         options = self._options
         try:
             refused = await refusals(options, self._broker, accepted_losses.get())
+            if not (refused or self._recorder.has_started):
+                problem = await group_refusal(options, self._broker)
+                refused = [problem] if problem else []
         except StoreUnavailable as error:
             raise BrokerUnavailable(error.reason) from error  # pauses and subscribes again
         if refused:
@@ -201,7 +205,9 @@ class SubscriptionChecks:
         for issue in issues:
             self._warn(issue)
         try:
-            await self._recorder.start(owns_group=True)
+            # One that needs nothing from the broker may start beside another service's group.
+            is_guest = is_local(options) and await is_foreign(options, self._broker)
+            await self._recorder.start(owns_group=not is_guest)
         except StoreError as error:
             raise BrokerUnavailable(error.reason) from error
         return tuple(f"{issue.problem} ({issue.fix})" for issue in issues)

@@ -18,17 +18,18 @@ cancellations, gaps and an operator's pause go along.
 Old code that starts after a move binds its group again. If it has handled none of the types, a
 second move stores the new group's backlog first, and changes no id or version of the new consumer.
 
-If the code lacks the old consumer, it is taken to have had the options of the new one. On SQS and
-Service Bus, the move gives up if a queue is never seen empty. The counts in the result are those of
-the old consumer at the start.
+If the code lacks the old consumer, its record tells its broker and source, and its other options
+are taken from the new one. On SQS and Service Bus, the move gives up if a queue is never seen
+empty. The counts in the result are those of the old consumer at the start.
 """
 
 import json
 from collections import Counter
 from dataclasses import dataclass, replace
+from functools import partial
 
-from postroom.checks.takeovers import MOVE
 from postroom.message import State
+from postroom.operations.changes import move_steps
 from postroom.operations.changes.consumer_change import (
     ConsumerChangeResult,
     Progress,
@@ -38,7 +39,7 @@ from postroom.operations.changes.consumer_change import (
 from postroom.operations.changes.drain import idle_queues
 from postroom.operations.changes.execute import announce
 from postroom.operations.changes.move_backlog import BacklogMove
-from postroom.operations.changes.move_plan import MovePlan
+from postroom.operations.changes.move_plan import MovePlan, unfinished_reason
 from postroom.operations.changes.move_records import RecordMove
 from postroom.operations.changes.retire import Retirement, own_queues_of
 from postroom.operations.groups import queue_size
@@ -96,6 +97,7 @@ class Move:
         plan = self.plan
         backlog, records = BacklogMove(plan, progress), RecordMove(plan, progress)
         counts = await self.count()
+        await self._record(move_steps.started)
         await self._pause(actor)
         if plan.uses_broker:
             await backlog.bind_new()
@@ -118,10 +120,12 @@ class Move:
         if plan.uses_broker or plan.empties_group:
             await backlog.empty_old()
             await records.move_rows()
-        await self._record(actor, records.moved)
+        await self._audit(actor, records.moved)
+        await self._record(move_steps.moved)
         is_retired = plan.retires and await self._retire_if_empty(actor, progress)
+        await self._record(move_steps.finished)
         await self._resume(actor)
-        announce(plan.sources, MOVE, records.moved)
+        announce(plan.sources, "move", records.moved)
         return replace(counts, retired=is_retired, warnings=plan.sources.notices)
 
     async def _pause(self, actor: str) -> None:
@@ -144,37 +148,34 @@ class Move:
             await side.database.store.pause(
                 inbox_route(side.name),
                 actor=actor,
-                reason=plan.pause_reason,
+                reason=unfinished_reason(old.name, new.name),
                 cause="unfinished_move",
             )
         for side in (new, old):  # one may have started since the first check
             await require_stopped(side.database, side.name)
 
-    async def _record(self, actor: str, count: int) -> None:
-        """Write the audit record; the one in the old database marks the move as finished."""
+    async def _record(self, step: move_steps.Step) -> None:
+        """The new consumer's record comes first, so that the types are never in neither."""
+        for side in (self.plan.new, self.plan.old):
+            await side.database.store.change_consumer(side.name, partial(step, self.plan, side))
+
+    async def _audit(self, actor: str, count: int) -> None:
         plan, old, new = self.plan, self.plan.old, self.plan.new
-        fields: dict[str, object] = {
-            "from": old.name,
-            "to": new.name,
-            "types": plan.types,
-            "retires": plan.retires,
-        }
-        histories = {name: old.histories.get(name) for name in plan.types}
-        fields["handlers"] = {name: own and own.handler for name, own in histories.items()}
+        fields = {"from": old.name, "to": new.name, "types": plan.types, "retires": plan.retires}
+        periods = {name: old.periods.get(name) for name in plan.types}
+        handlers = {name: period and period.handler for name, period in periods.items()}
         for database in dict.fromkeys((new.database, old.database)):
             place = {"is_source": database is old.database, "is_target": database is new.database}
-            detail = json.dumps(fields | place, ensure_ascii=False)
-            audit = database.store
-            await audit.record(MOVE, actor=actor, detail=detail, count=count)
+            detail = json.dumps({**fields, "handlers": handlers, **place}, ensure_ascii=False)
+            await database.store.record("move", actor=actor, detail=detail, count=count)
 
     async def _retire_if_empty(self, actor: str, progress: Progress) -> bool:
         plan, sources, old = self.plan, self.plan.sources, self.plan.old
         if not (await self.count()).retired:
             return False
-        # Only the group that this move has drained.
-        drained = old.consumer.broker, old.consumer.group
-        listed = await own_queues_of(sources, old.name, old.database)
-        queues = {place: listed[place] for place in listed if place == drained}
+        drained = [(old.consumer.broker or "", old.consumer.group)]
+        has_group = old.broker and not plan.keeps_name
+        queues = await own_queues_of(sources, drained if has_group else [], old.consumer.source)
         if any(queues.values()) and (left := await self._left_in_group()):
             text = (
                 f"group {old.consumer.group} still has {counted(left, 'message')}, so it stays; "
@@ -183,7 +184,12 @@ class Move:
             sources.warn("not_retired", text)
             return False
         await Retirement(
-            sources, old.name, old.database, queues, old.consumer, is_empty=plan.empties_group
+            sources,
+            old.name,
+            old.database,
+            queues,
+            old.consumer.source,
+            is_empty=plan.empties_group,
         ).run(actor, progress)
         return True
 

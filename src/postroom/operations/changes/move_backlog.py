@@ -19,7 +19,6 @@ from postroom.broker import (
     Sample,
     with_defaults,
 )
-from postroom.checks.takeovers import covers
 from postroom.consumer.failures import letter_reason
 from postroom.consumer.receiving.delivery import stored_row
 from postroom.consumer.receiving.identifier import Identifier
@@ -29,9 +28,10 @@ from postroom.errors import CodecUnavailable, InvalidOperation
 from postroom.message import Message
 from postroom.operations.changes.consumer_change import Progress
 from postroom.operations.changes.drain import Drain, idle_queues
-from postroom.operations.changes.move_plan import FOREVER, NEVER, MovePlan, Side
+from postroom.operations.changes.move_plan import MovePlan, Side
 from postroom.operations.groups import queue_size
 from postroom.store import Kept
+from postroom.store.consumers import FOREVER, NEVER, covers
 from postroom.store.outcome import Dead
 
 _DEAD_LETTERS_PER_TRANSACTION = 200
@@ -190,7 +190,7 @@ class BacklogMove:
         """Return whether a shared topic has brought the old group a type that it never handled."""
         old, new = self.plan.old, self.plan.new
         is_new_ones = new.consumer.handlers.find(message) and message.topic in new.consumer.topics
-        never_had = old.histories and not covers(old.histories, message.type)
+        never_had = old.periods and not covers(old.periods, message.type)
         return bool(is_new_ones and never_had) or self._new_ignores(message)
 
     def _new_ignores(self, message: Message) -> bool:
@@ -210,8 +210,10 @@ class BacklogMove:
         oldest = [inbox.first_at + _CLOCK_MARGIN for inbox in inboxes if inbox.consumer == old.name]
         ends = {}
         for name in plan.types:
-            history = old.histories.get(name)
-            limits = [history.last_success_at or NEVER] if history else []
+            stats = (each for own in old.workers for each in own.handlers if each.type == name)
+            until = old.periods[name].until if name in old.periods else None
+            last = max((each.last_success_at or NEVER for each in stats), default=until)
+            limits = [last] if last else []
             if plan.new.consumer.handlers.uses_inbox(plan.at_new(Message(type=name, payload=b""))):
                 limits += oldest
             ends[name] = min(limits, default=NEVER)

@@ -3,45 +3,42 @@
 import asyncio
 from collections.abc import Collection, Mapping, Sequence
 from dataclasses import dataclass, replace
-from datetime import UTC, datetime, timedelta
+from datetime import datetime, timedelta
 
 from postroom._internal.settings_reader import suggestion
 from postroom.app.wiring import resources_of
-from postroom.broker import ALL_TOPICS, Broker, HasDeadLetters, QueueStatus, Source
-from postroom.checks.takeovers import (
-    GUIDE,
-    RETIRE,
-    PastMove,
-    covers,
-    history_of,
-    last_record,
-    moved_away,
-    past_moves,
-    was_shared,
-)
+from postroom.broker import ALL_TOPICS, Broker, HasDeadLetters, QueueStatus, with_defaults
+from postroom.checks.takeovers import GUIDE, current_period, was_shared
 from postroom.consumer import Consumer
-from postroom.consumer.derived import deliveries_pass_stored, introduce_consumer
+from postroom.consumer.derived import deliveries_pass_stored, introduce_consumer, is_local
+from postroom.consumer.receiving.groups import foreign_group, is_foreign
+from postroom.consumer.records import declared_record, recorded_source
 from postroom.consumer.skip_advice import total_skips
 from postroom.consumer.topics import topics_of
-from postroom.consumer.type_history import type_histories
 from postroom.consumer.versions import ParkGaps
 from postroom.errors import ConsumerNotFound, InvalidOperation, UnknownType
 from postroom.ids import every_delivery
 from postroom.message import Entry, Message, State
 from postroom.operations.changes.consumer_change import require_stopped, stored_pages
 from postroom.operations.changes.drain import group_queues
-from postroom.operations.changes.retire import own_queues_of, owns_queue, require_up, retired_since
+from postroom.operations.changes.retire import owns_queue, require_up
 from postroom.operations.groups import queue_size
 from postroom.operations.notices import counted
 from postroom.operations.sources import Database, Sources
 from postroom.route import Routes, retyped, task_name, type_title
 from postroom.store import Pause, Store, inbox_route, pauses_by_route
+from postroom.store.consumers import (
+    FOREVER,
+    INBOX_PRECISION,
+    NEVER,
+    ConsumerRecord,
+    MoveRecord,
+    SubscriptionRecord,
+    consumer_record,
+    covers,
+)
 from postroom.store.moving import ConsumerTables
-from postroom.store.workers import SkipCount, TypeHistory
-
-Histories = Mapping[str, TypeHistory]
-NEVER = datetime(1970, 1, 1, tzinfo=UTC)
-FOREVER = datetime(9999, 1, 1, tzinfo=UTC)
+from postroom.store.workers import SkipCount, Worker
 
 
 @dataclass(frozen=True, slots=True)
@@ -49,11 +46,15 @@ class Side:
     """One of the two consumers of a move."""
 
     consumer: Consumer
-    """If the code no longer has it, the other consumer's options under its name."""
+    """If the code no longer has it, what its record tells, and else the other one's options."""
     is_declared: bool
     database: Database
     broker: Broker | None
-    histories: Histories
+    """None unless the group is its own."""
+    record: ConsumerRecord
+    periods: Mapping[str, SubscriptionRecord]
+    """The `handled_types` of that record."""
+    workers: Sequence[Worker]
     tables: ConsumerTables
 
     @property
@@ -75,17 +76,15 @@ class Side:
         """Return a pause in its database."""
         return (await pauses_by_route(self.database.store)).get(route)
 
-    async def ignored(self) -> list[SkipCount]:
-        """Return the counts of the messages that its workers have ignored, by type."""
-        workers = await self.database.store.workers()
-        skips = total_skips([worker for worker in workers if worker.consumer == self.name])
-        return [skip for skip in skips if skip.reason == "ignored"]
+    @property
+    def ignored(self) -> list[SkipCount]:
+        """The counts of the messages that its workers have ignored, by type."""
+        return [skip for skip in total_skips(self.workers) if skip.reason == "ignored"]
 
-    async def may_have_retried(self) -> bool:
-        """Return False if its workers' records show that they left no retries to the broker."""
-        workers = await self.database.store.workers()
-        own = [worker for worker in workers if worker.consumer == self.name]
-        return not own or any(worker.delays_starts for worker in own)
+    @property
+    def may_have_retried(self) -> bool:
+        """False if its workers' records show that they left no retries to the broker."""
+        return not self.workers or any(worker.delays_starts for worker in self.workers)
 
     async def queues(self) -> list[QueueStatus]:
         """Return the queues that its group has now."""
@@ -102,22 +101,15 @@ class MovePlan:
     types: Collection[str]
     remaining: Collection[str]
     """The types that the old consumer keeps."""
-    gone: Collection[str]
+    gone: Mapping[str, MoveRecord]
     """Those of its earlier moves."""
     retires: bool
     is_repeat: bool
     """Whether the move has finished before, so that only stored messages can be left."""
     is_resumed: bool
     """Whether it was interrupted, so that neither consumer has handled anything since."""
-    was_retired: bool
-    """Whether a finished move has deleted the old group, so that its name may be another's now."""
     earlier_move_at: datetime | None
     """Set if this move repairs a mistaken start of old code: when the types last moved."""
-
-    @property
-    def pause_reason(self) -> str:
-        """The reason of the pauses that keep workers from starting before the move has finished."""
-        return _pause_reason(self.old, self.new)
 
     @property
     def keeps_name(self) -> bool:
@@ -129,8 +121,8 @@ class MovePlan:
         """Whether the new consumer has versions of other types, which may use the same keys."""
         old, new = self.old, self.new
         return new.consumer.versions is not None and any(
-            retyped(name, new.name, old.name) not in self.types and not history.is_given_up
-            for name, history in new.histories.items()
+            retyped(name, new.name, old.name) not in self.types and not period.until
+            for name, period in new.periods.items()
         )
 
     @property
@@ -166,7 +158,7 @@ class MovePlan:
 
         Otherwise unbinding deletes, and the new group has all that is deleted with the old one.
         """
-        is_own = owns_queue(self.old.consumer) and not (self.shares_group or self.was_retired)
+        is_own = owns_queue(self.old.consumer.source) and not self.shares_group
         return self.retires and is_own and self.old.unbinding_keeps_messages
 
     @property
@@ -180,10 +172,8 @@ class MovePlan:
         """Later ids do not count: the old consumer ran without the handlers, and only ignored."""
         if not self.is_first:
             return NEVER
-        histories = map(self.old.histories.get, self.types)
-        return max(
-            each.ids_until_at if each and each.is_given_up else FOREVER for each in histories
-        )
+        ends = (each and each.until for each in map(self.old.periods.get, self.types))
+        return max(until + INBOX_PRECISION if until else FOREVER for until in ends)
 
     @property
     def is_local(self) -> bool:
@@ -261,16 +251,14 @@ async def plan_move(
     """Take the types that the old consumer had, the new one has, and the old one has given up."""
     old, new = await _sides(sources, old_name, new_name, old_store)
     is_resumed = await _is_resumed(old, new)
-    moves = await past_moves(old.database.store)
-    arrivals = [move for move in moves if move.new == old_name and move.old != old_name]
-    if arrivals and arrivals[-1].has_left and not old.histories:
+    if not old.record.moves and any(move.new == old_name != move.old for move in new.record.moves):
         raise InvalidOperation(
             f"{old_name} is not in {old.database.title}: a move has taken it to another database",
             fix="name that database with --from-store (`old_store`)",
         )
-    gone = moved_away(moves, old_name, old.histories)
-    received = {retyped(move.type, move.old, old_name) for move in moves if move.new == old_name}
-    had = {*old.histories, *received} - gone.keys()
+    departures = old.record.last_moves(arrivals=False)
+    gone = {name: move for name, move in departures.items() if name not in old.periods}
+    had = old.periods.keys()
     handled = {retyped(name, new_name, old_name) for name in new.consumer.handlers.names()}
     kept = _kept(old, new, types)
     possible = {name for name in had if covers(handled, name)}
@@ -280,7 +268,7 @@ async def plan_move(
     chosen = _chosen(types, handled, kept, old, new) - done.keys() if types else possible
     if not chosen and not done:
         raise _nothing_to_move(old, new, had)
-    current = {name for name in had if name in received or not old.histories[name].is_given_up}
+    current = {name for name in had if not old.periods[name].until}
     remaining = set(old.consumer.handlers.names()) if old.is_declared else current - chosen
     if old_store is not None:
         remaining |= current - chosen  # this application's code does not show what stays there
@@ -291,54 +279,50 @@ async def plan_move(
         new=new,
         types=sorted(chosen or done),
         remaining=remaining,
-        gone=set(gone),
+        gone=gone,
         retires=bool(is_known and not remaining),
         is_repeat=not chosen,
         is_resumed=is_resumed,
-        was_retired=not (chosen or is_resumed) and await retired_since(old.database, done.values()),
-        earlier_move_at=await _earlier_move_at(old, new, chosen, moves),
+        earlier_move_at=await _earlier_move_at(old, new, chosen),
     )
     await _check(plan)
     return plan
 
 
-async def _earlier_move_at(
-    old: Side, new: Side, types: Collection[str], moves: Sequence[PastMove]
-) -> datetime | None:
+async def _earlier_move_at(old: Side, new: Side, types: Collection[str]) -> datetime | None:
     """Return when the types last moved, if that move's ids and versions are still complete."""
-    last_moves = moved_away(moves, old.name, {})
+    moves, pause = old.record.last_moves(arrivals=False), await old.pause_of(inbox_route(old.name))
     times = []
     for name in types:
-        move, history = last_moves.get(name), old.histories.get(name)
+        move, period = moves.get(name), old.periods.get(name)
         if move is None or move.new != new.name:
             return None
-        if history is not None and (history.last_success_at or NEVER) > move.at:
-            return None
-        times.append(move.at)
-    earlier_move_at = min(times, default=None)
-    if earlier_move_at is None:
-        return None
-    if (await last_record(new.database.store, RETIRE, new.name) or NEVER) > earlier_move_at:
-        return None  # the retirement deleted the ids of the earlier move
-    has_ignored = any(
-        covers(types, skip.type) and skip.last_at > earlier_move_at for skip in await new.ignored()
-    )
-    return None if has_ignored else earlier_move_at
+        if period is not None and (pause is None or pause.since > (period.started_at or NEVER)):
+            return None  # the old code may have handled the type
+        times.append(move.moved_at or NEVER)
+    moved_at = min(times, default=None)
+    if moved_at is None or new.record.retired_at or (new.record.since or NEVER) > moved_at:
+        return None  # a retirement has deleted the ids of the earlier move
+    has_ignored = any(covers(types, skip.type) and skip.last_at > moved_at for skip in new.ignored)
+    return None if has_ignored else moved_at
 
 
-def _pause_reason(old: Side, new: Side) -> str:
-    return f"a move has not finished; run `postroom move {old.name} {new.name}` again"
+def unfinished_reason(old: str, new: str) -> str:
+    """Return the reason of the pauses that keep workers from starting during a move."""
+    return f"a move has not finished; run `postroom move {old} {new}` again"
 
 
 async def _is_resumed(old: Side, new: Side) -> bool:
     """Return whether this move was interrupted; refuse it if another one was."""
     is_resumed = False
     for side in (old, new):
-        pause = await side.pause_of(inbox_route(side.name))
-        if pause is not None and pause.cause == "unfinished_move":
-            if pause.reason != _pause_reason(old, new):
-                fix = "finish that move first, even to undo it"
-                raise InvalidOperation(f"consumer {side.name}: {pause.reason}", fix=fix)
+        for move in side.record.moves[-1:]:
+            # Without the pause, an operator has given that move up.
+            if move.finished_at or not await side.pause_of(inbox_route(side.name)):
+                continue
+            if (move.old, move.new) != (old.name, new.name):
+                problem = f"consumer {side.name}: {unfinished_reason(move.old, move.new)}"
+                raise InvalidOperation(problem, fix="finish that move first, even to undo it")
             is_resumed = True
     return is_resumed
 
@@ -348,7 +332,7 @@ def _kept(old: Side, new: Side, types: Collection[str]) -> set[str]:
     kept = set()
     new_handlers = new.consumer.handlers.names()
     for name, handler in old.consumer.handlers.names().items() if old.is_declared else ():
-        former = old.histories[name].handler if name in old.histories else handler
+        former = old.periods[name].handler if name in old.periods else handler
         if former == handler or not (name in types or new_handlers.get(name) == former):
             kept.add(name)
     return kept
@@ -377,38 +361,40 @@ async def _sides(
     if old_store is not None and has_own_database:
         await resources_of(postroom).open_store(old_store, wait=False)
         old_home = Database(old_store, old_name)
-    old = declared.get(old_name) or await _undeclared(sources, old_name, old_home, new)
+    record = await consumer_record(old_home.store, old_name)
+    old = declared.get(old_name) or _undeclared(record, new)
     is_old_declared = old_name in declared and old_name != new_name
     sides = []
-    for consumer, is_declared, home in (
-        (old, is_old_declared, old_home),
-        (new, True, sources.inbox(new_name)),
+    for consumer, is_declared, home, has_group in (
+        (old, is_old_declared, old_home, record.owns_group),
+        (new, True, sources.inbox(new_name), True),
     ):
-        tables = home.store.consumer_tables()
-        workers = await home.store.workers()
-        histories = type_histories(worker for worker in workers if worker.consumer == consumer.name)
-        broker = resources_of(postroom).broker_for(consumer)
-        sides.append(Side(consumer, is_declared, home, broker, histories, tables))
+        store, name = home.store, consumer.name
+        own = await consumer_record(store, name)
+        workers = [worker for worker in await store.workers() if worker.consumer == name]
+        broker = resources_of(postroom).broker_for(consumer) if has_group else None
+        if broker is not None:
+            with_defaults(broker).know([consumer.group])
+        periods, tables = own.handled_types(), store.consumer_tables()
+        sides.append(Side(consumer, is_declared, home, broker, own, periods, workers, tables))
     return sides[0], sides[1]
 
 
-async def _undeclared(sources: Sources, name: str, home: Database, new: Consumer) -> Consumer:
-    """Return the new consumer's options under the old name, for the broker that has its group."""
-    old = replace(new, name=name)
-    names_queue = bool(new.source.queue or new.source.group)
-    if not names_queue:
-        introduce_consumer(old, resources_of(sources.postroom).broker_for(old))
-    groups = await own_queues_of(sources, name, home)
-    brokers = sorted({broker for broker, _ in groups})
-    queues = [queue for own in groups.values() for queue in own]
-    if names_queue and queues and all(queue.dead and not queue.ready for queue in queues):
-        return old  # the consumer of an existing queue has a dead-letter queue of its own too
-    if len(brokers) > 1:
-        problem = f"{name} has a group in several brokers: {', '.join(brokers)}"
-        raise InvalidOperation(problem, fix="keep it in the code for the move, without handlers")
-    if brokers and (names_queue or brokers != [new.broker]):
-        return replace(old, broker=brokers[0], source=Source())
-    return old
+def _undeclared(record: ConsumerRecord, new: Consumer) -> Consumer:
+    """Return the new consumer's options with the old one's name, broker and source."""
+    old = replace(new, name=record.name)
+    if record.location is None:
+        if record.owns_group and (new.source.queue or new.source.group):
+            raise InvalidOperation(
+                f"{record.name} has not started since the upgrade, so its group is unknown",
+                fix="keep it in the code for the move, with its options and without the handlers",
+            )
+        if not is_local(new):
+            return old
+    if record.broker is None:
+        return replace(old, broker=None, mode="direct")
+    tenant = None if record.group == record.name else new.tenant
+    return replace(old, broker=record.broker, source=recorded_source(record), tenant=tenant)
 
 
 def _chosen(
@@ -430,7 +416,7 @@ def _chosen(
 def _nothing_to_move(old: Side, new: Side, had: Collection[str]) -> Exception:
     if not had:
         return ConsumerNotFound(
-            f"{old.database.title} has no record of a worker of {old.name!r:.80}",
+            f"{old.database.title} has no record of a handler of {old.name!r:.80}",
             fix="check the name, pass `old_store` if it has another database, or name the `types`",
         )
     names = ", ".join(sorted(map(type_title, had)))
@@ -458,20 +444,23 @@ async def _check(plan: MovePlan) -> None:
             await _check_broker(plan, side, queues)
         # A killed move's own subscription may still be listed; the drain waits until it has ended.
         await require_stopped(side.database, side.name, () if plan.is_resumed else queues)
-    has_group = old.broker and plan.is_first and not (old.is_declared or plan.is_local)
-    needs_group = has_group and (plan.uses_broker or plan.keeps_name)
-    if needs_group and not plan.is_resumed and not await old.queues():
+    if plan.uses_broker and await is_foreign(new.consumer, new.broker):
+        refused = foreign_group(new.consumer)
+        raise InvalidOperation(f"consumer {new.name}: {refused.problem}", fix=refused.fix)
+    is_elsewhere = old.record.location != declared_record(old.consumer, old.broker).location
+    needs_group = old.broker and is_elsewhere and not (old.is_declared or plan.is_local)
+    if needs_group and plan.is_first and not plan.is_resumed and not await old.queues():
         raise InvalidOperation(
             f"{old.name} has no group in the broker, so its backlog cannot be found",
-            fix="if it had a `Source` or no broker, keep it in the code for the move, with those "
-            "options and without the handlers",
+            fix="use its former broker's URL; if it had a `Source` or no broker, keep it in the "
+            "code for the move, with those options and without the handlers",
         )
     if not plan.is_repeat:
         _check_topics(plan)
         _check_local_routes(plan)
         _warn_of_versions(plan)
     if plan.is_first:
-        await _warn_of_ignored(plan)
+        _warn_of_ignored(plan)
         await _check_shared(plan)
 
 
@@ -488,7 +477,7 @@ async def _check_broker(plan: MovePlan, side: Side, queues: Sequence[QueueStatus
             f"consumer {side.name} has ids=every_delivery, so it cannot recognize a second copy",
             fix="keep the old queue or group with a `Source`, or drain and retire it",
         )
-    may_retry = consumer.mode == "broker" if side.is_declared else await side.may_have_retried()
+    may_retry = consumer.mode == "broker" if side.is_declared else side.may_have_retried
     if any(queue.delayed or (queue.delayed is None and may_retry) for queue in queues):
         fix = "first run the old workers until those retries have ended"
         if not side.is_declared:
@@ -563,13 +552,11 @@ def _warn_of_versions(plan: MovePlan) -> None:
         plan.sources.warn("versions_not_moved", text)
 
 
-async def _warn_of_ignored(plan: MovePlan) -> None:
+def _warn_of_ignored(plan: MovePlan) -> None:
     """The old consumer may have run without the handlers, and skipped its backlog."""
     old = plan.old
-    skips = await old.ignored()
-    given_up = [
-        name for name in plan.types if name in old.histories and old.histories[name].is_given_up
-    ]
+    skips = old.ignored
+    given_up = [name for name in plan.types if name in old.periods and old.periods[name].until]
     if ignored := sum(skip.count for skip in skips if covers(given_up, skip.type)):
         text = (
             f"{old.name} has run without the handlers, and has ignored "
@@ -577,7 +564,7 @@ async def _warn_of_ignored(plan: MovePlan) -> None:
             f"the workers, run `postroom reconcile --from {plan.new.name} --repair "
             "--include-in-flight` with each producer's application"
         )
-        if plan.new.ignores_unknown and plan.new.histories:
+        if plan.new.ignores_unknown and plan.new.periods:
             text += (
                 f". If {plan.new.name} has ignored them too, that finds only those whose outbox "
                 "is in this application's or these consumers' databases"
@@ -591,8 +578,8 @@ async def _check_shared(plan: MovePlan) -> None:
     shared = {
         name
         for name in plan.types
-        if (history := history_of(old.histories, name))
-        and was_shared(history, history_of(new.histories, name))
+        if (period := old.periods.get(name) or current_period(old.record, name))
+        and was_shared(period, old.workers, current_period(new.record, name))
     }
     # The new consumer's versions would make older messages stale, and after a split each consumer
     # would wait for the versions in the other's backlog.

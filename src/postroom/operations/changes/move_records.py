@@ -8,14 +8,14 @@ from functools import lru_cache, partial
 from postroom._derived_ids import MOVED_FROM
 from postroom._gap_log import RECORDED, GapLog, open_gaps, write_gap
 from postroom._internal.clock import to_micros
-from postroom.consumer.type_history import INBOX_PRECISION
 from postroom.message import Entry, Message, State
 from postroom.operations.changes.consumer_change import Progress, stored_pages
-from postroom.operations.changes.move_plan import FOREVER, NEVER, MovePlan
+from postroom.operations.changes.move_plan import MovePlan
 from postroom.operations.changes.retire import scheduled_tasks
 from postroom.route import local_type
 from postroom.store import inbox_route, periodic_route
 from postroom.store.cancellations import read_cancellations
+from postroom.store.consumers import FOREVER, INBOX_PRECISION, NEVER
 from postroom.store.reserved_ids import all_workers
 from postroom.store.waits import IDENTIFIED_AGAIN, with_error
 from postroom.store.workers import fingerprint
@@ -85,10 +85,10 @@ class RecordMove:
     def _handler_added_at(self, message: Message) -> datetime:
         if self._plan.earlier_move_at is not None:
             return NEVER  # none of the new consumer's ids is from an ignored message
-        history = self._new.histories.get(self._new.consumer.handlers.type_of(message))
-        if history is None or history.is_given_up:
+        period = self._new.periods.get(self._new.consumer.handlers.type_of(message))
+        if period is None or period.until or period.started_at is None:
             return FOREVER
-        return history.first_at - INBOX_PRECISION
+        return period.started_at - INBOX_PRECISION
 
     async def copy_ids(self, total: int) -> None:
         """Copy the handled ids, except those whose row shows a type that does not move."""

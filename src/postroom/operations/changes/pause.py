@@ -1,13 +1,12 @@
 """Pause and resume a consumer, a route or a periodic task."""
 
 from collections.abc import Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import Literal
 
 from postroom._internal.arguments import check_arguments
 from postroom._internal.redact import redacted
 from postroom._internal.settings_reader import suggestion
-from postroom.checks.takeovers import START_ANEW, consumer_detail
 from postroom.errors import ConsumerNotFound, InvalidOperation, StoreUnavailable
 from postroom.operations.changes.execute import announce, checked_actor, one_line
 from postroom.operations.changes.schedules import cover_pause, find_schedule
@@ -75,7 +74,7 @@ async def change_pause(
         warnings = await _warnings(sources, database, route)
     elif current := (await pauses_by_route(database.store)).get(route):
         warnings = await _resume_warnings(sources, current, consumer, task)
-        await _end_wait(database, current, actor)
+        await _end_wait(database, current)
     change = store.pause if action == "pause" else store.resume
     if changed := await change(route, actor=actor, reason=reason):
         announce(sources, action, 1)
@@ -83,11 +82,10 @@ async def change_pause(
     return PauseResult(route=route, changed=changed, pause=pause, warnings=tuple(warnings))
 
 
-async def _end_wait(database: Database, pause: Pause, actor: str) -> None:
+async def _end_wait(database: Database, pause: Pause) -> None:
     """Record that a waiting consumer starts without a move, or its workers pause it again."""
-    if pause.cause == "missing_move" and (consumer := consumer_of(pause.route)):
-        audit = database.store
-        await audit.record(START_ANEW, actor=actor, detail=consumer_detail(consumer), count=1)
+    if pause.cause in {"missing_move", "older_code"} and (name := consumer_of(pause.route)):
+        await database.store.change_consumer(name, lambda old, now: replace(old, resumed_at=now))
 
 
 async def _resume_warnings(

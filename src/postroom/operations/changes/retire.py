@@ -3,6 +3,7 @@
 The brokers come first, because only the database shows that a group is this application's.
 """
 
+import json
 from collections import Counter
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, replace
@@ -11,19 +12,17 @@ from typing import cast
 from postroom._gap_log import CLEARED, GapLog, open_gaps, write_gap
 from postroom._internal.clock import span
 from postroom._internal.settings_reader import suggestion
-from postroom.broker import Broker, HasBacklog, HasTopology, QueueStatus
-from postroom.checks.takeovers import (
-    GUIDE,
-    RETIRE,
-    PastMove,
-    consumer_detail,
-    last_record,
-    moved_away,
-    past_moves,
-    unfinished_takeovers,
+from postroom.broker import (
+    Broker,
+    HasBacklog,
+    HasTopology,
+    QueueStatus,
+    Source,
+    UsesExisting,
+    with_defaults,
 )
-from postroom.consumer import Consumer
-from postroom.consumer.type_history import type_histories
+from postroom.checks.takeovers import GUIDE, unfinished_takeovers
+from postroom.consumer.records import recorded_source
 from postroom.errors import (
     BrokerUnavailable,
     ConsumerNotFound,
@@ -38,12 +37,12 @@ from postroom.operations.changes.consumer_change import (
 )
 from postroom.operations.changes.drain import group_queues
 from postroom.operations.changes.execute import announce
-from postroom.operations.groups import introduce, queue_size
+from postroom.operations.groups import queue_size
 from postroom.operations.notices import counted
 from postroom.operations.selection import known_consumers
 from postroom.operations.sources import Database, Sources
-from postroom.route import task_name
 from postroom.store import consumer_of, inbox_route, pauses_by_route, periodic_task_of
+from postroom.store.consumers import ConsumerRecord, MoveRecord, consumer_record
 from postroom.store.tasks import ScheduleRecord
 
 _IDS_PER_TRANSACTION = 5000
@@ -58,8 +57,8 @@ class Retirement:
     database: Database
     queues: Mapping[tuple[str, str], Sequence[QueueStatus]]
     """By broker and group."""
-    consumer: Consumer | None
-    """Its declaration, if there is one, which tells what other teams own."""
+    source: Source
+    """Tells what other teams own."""
     is_empty: bool = False
     """Whether a move has emptied the groups, so that a deleted message is a loss."""
 
@@ -84,9 +83,10 @@ class Retirement:
         counts = await self.count()
         store = self.database.store.consumer_tables()
         stored = sum(counts.stored.values())
-        detail = consumer_detail(self.name)
-        audit = self.database.store
-        await audit.record(RETIRE, actor=actor, detail=detail, count=stored + counts.queued)
+        detail = json.dumps({"consumer": self.name}, ensure_ascii=False)
+        records = self.database.store
+        await records.record("retire", actor=actor, detail=detail, count=stored + counts.queued)
+        await records.change_consumer(self.name, lambda old, now: replace(old, retired_at=now))
         dropped = await self._drop_groups()
         if dropped and self.is_empty:
             raise BrokerUnavailable(
@@ -105,7 +105,7 @@ class Retirement:
             deleted += count
             progress("deleting ids", deleted, max(counts.ids + counts.versions, deleted))
         await self._delete_records(actor)
-        announce(self.sources, RETIRE, stored + counts.queued)
+        announce(self.sources, "retire", stored + counts.queued)
         return replace(counts, warnings=self.sources.notices)
 
     async def _drop_groups(self) -> int:
@@ -116,7 +116,7 @@ class Retirement:
                 dropped += await cast("HasBacklog", broker).drop_group(group)
             except InvalidOperation:
                 # A driver refuses to delete what another team owns, which the plan has noted.
-                if owns_queue(self.consumer):
+                if owns_queue(self.source):
                     raise
         return dropped
 
@@ -138,6 +138,9 @@ class Retirement:
                 await store.resume(paused, actor=actor, reason="retired")
         workers = [worker.name for worker in await store.workers() if worker.consumer == name]
         await tables.delete_consumer(name, workers)
+        await store.change_consumer(
+            name, lambda old, _: replace(old, owns_group=False, subscriptions=())
+        )
 
 
 async def scheduled_tasks(database: Database, consumer: str) -> dict[str, ScheduleRecord]:
@@ -152,11 +155,18 @@ async def plan_retirement(sources: Sources, name: str, *, force: bool) -> Retire
     require_up(sources)
     if not force and name not in sources.homes:
         await _require_known(database, name)
-    queues = await own_queues_of(sources, name, database)
+    record = await consumer_record(database.store, name)
+    groups, source, is_own = _possible_groups(sources, record)
+    queues = await own_queues_of(sources, groups, source)
+    if not (is_own or force):
+        for _, group in queues:
+            text = f"group {group} stays, because it may be another service's; if not, pass --force"
+            sources.warn("not_deleted", text)
+        queues = {}
     await require_stopped(database, name, [queue for own in queues.values() for queue in own])
     if not force:
         await _require_no_takeover(sources, name)
-        await _require_none_to_move(sources, name, queues)
+        await _require_none_to_move(sources, record, queues)
     for broker, group in queues:
         if lag := sources.postroom.brokers[broker].features.count_lag:
             text = f"the count of group {group} omits what has reached it in the last {span(lag)}"
@@ -167,8 +177,7 @@ async def plan_retirement(sources: Sources, name: str, *, force: bool) -> Retire
             sources.warn("still_declared", text)
     if name in sources.homes:
         sources.warn("still_declared", f"the code still has {name}; remove it before it starts")
-    declared = next((consumer for consumer in sources.consumers if consumer.name == name), None)
-    return Retirement(sources, name, database, queues, declared)
+    return Retirement(sources, name, database, queues, source)
 
 
 def require_up(sources: Sources) -> None:
@@ -192,13 +201,15 @@ async def _require_no_takeover(sources: Sources, name: str) -> None:
 
 
 async def _require_none_to_move(
-    sources: Sources, name: str, queues: Mapping[tuple[str, str], Sequence[QueueStatus]]
+    sources: Sources,
+    record: ConsumerRecord,
+    queues: Mapping[tuple[str, str], Sequence[QueueStatus]],
 ) -> None:
     """Refuse to delete messages that a move has left behind."""
+    name, gone = record.name, record.last_moves(arrivals=False)
     database = sources.inbox(name)
-    gone = moved_away(await past_moves(database.store), name, {})
 
-    def refusal(move: PastMove) -> InvalidOperation:
+    def refusal(move: MoveRecord) -> InvalidOperation:
         return InvalidOperation(
             f"{name} has messages whose handler has moved to {move.new}",
             fix=f"run `postroom move {name} {move.new}` again, or delete them with --force",
@@ -210,29 +221,20 @@ async def _require_none_to_move(
         for row in page:  # an old producer may have stored it after the move
             if move := gone.get(row.message.type):
                 raise refusal(move)
-    last_move = max(gone.values(), key=lambda move: move.at)
+    last_move = max(gone.values(), key=lambda move: move.started_at)
     for (broker, _), own in queues.items() if last_move.retires else ():
         was_emptied = sources.postroom.brokers[broker].features.unbinding_keeps_messages
         has_messages = any(queue_size(queue) + queue.dead for queue in own)
-        if was_emptied and has_messages and not await retired_since(database, [last_move]):
+        if was_emptied and has_messages:
             raise refusal(last_move)
-
-
-async def retired_since(database: Database, moves: Iterable[PastMove]) -> bool:
-    """Return whether the consumer that these moves have left was retired after the last one."""
-    last_move = max(moves, key=lambda move: move.at)
-    retired_at = await last_record(database.store, RETIRE, last_move.old)
-    return retired_at is not None and retired_at >= last_move.at
 
 
 async def _require_known(database: Database, name: str) -> None:
     store = database.store
     known = {*known_consumers(await store.quick_stats())}
-    known |= {worker.consumer for worker in await store.workers()}
+    known |= {record.name for record in await store.consumers()}
     known |= set(filter(None, map(consumer_of, await pauses_by_route(store))))
     if name in known or await scheduled_tasks(database, name):
-        return
-    if await last_record(database.store, RETIRE, name):
         return
     raise ConsumerNotFound(
         f"{database.title} has no consumer {name!r:.80}, so a group of that name may be another "
@@ -241,40 +243,44 @@ async def _require_known(database: Database, name: str) -> None:
     )
 
 
+def _possible_groups(
+    sources: Sources, record: ConsumerRecord
+) -> tuple[list[tuple[str, str]], Source, bool]:
+    """Return its brokers with their groups, its source, and whether those are known to be its."""
+    name, brokers = record.name, sources.postroom.brokers
+    declared = [consumer for consumer in sources.consumers if consumer.name == name]
+    groups = [(consumer.broker, consumer.group) for consumer in declared if consumer.broker]
+    if record.location is None and not declared:
+        groups = [(broker, group) for broker in brokers for group in _groups(sources, name)[:1]]
+        return groups, Source(), False
+    if record.location is None:
+        return groups, declared[0].source, record.owns_group
+    if record.broker is None or record.broker not in brokers or record.group is None:
+        return [], Source(), True
+    source, broker = recorded_source(record), brokers[record.broker]
+    if isinstance(broker, UsesExisting) and not declared:
+        broker.set_source(record.group, source, broker_retries=True)
+    return [*groups, (record.broker, record.group)], source, record.owns_group
+
+
 async def own_queues_of(
-    sources: Sources, name: str, home: Database
+    sources: Sources, groups: Iterable[tuple[str, str]], source: Source
 ) -> dict[tuple[str, str], list[QueueStatus]]:
-    """Return the consumer's queues by broker and group, except those that another one reads."""
-    if not await _may_have_group(sources, name, home):
-        return {}
-    postroom, queues = sources.postroom, {}
-    introduce(postroom, [name])
-    for broker_name, broker in postroom.brokers.items():
-        for group in _groups(sources, name):
-            if listed := await group_queues(broker, group):
-                break  # beside a tenant's group, one with the plain name is another consumer's
-        else:
+    """Return the queues by broker and group, except those that another consumer reads."""
+    queues = {}
+    for broker_name, group in groups:
+        broker = sources.postroom.brokers[broker_name]
+        with_defaults(broker).know([group])
+        if not (listed := await group_queues(broker, group)):
             continue
         if reader := _other_reader(sources, broker_name, broker, group):
             sources.note("not_deleted", f"group {group} stays, because {reader} reads it")
-        elif owns_queue(sources.receiver(broker_name, group)):
+        elif owns_queue(source):
             queues[broker_name, group] = listed
         else:
-            sources.note("not_deleted", f"what the `Source` of {name} names stays; tell its owner")
+            sources.note("not_deleted", f"what the `Source` of {group} names stays; tell its owner")
             queues[broker_name, group] = []  # it may still have dead letters of its own
     return queues
-
-
-async def _may_have_group(sources: Sources, name: str, home: Database) -> bool:
-    """Return False if a group of that name can only be another service's."""
-    workers = [worker for worker in await home.store.workers() if worker.consumer == name]
-    moves = moved_away(await past_moves(home.store), name, {}).values()
-    if any(move.new == name for move in moves):
-        return False  # it has taken its group to another database
-    if declared := [consumer for consumer in sources.consumers if consumer.name == name]:
-        return any(consumer.broker for consumer in declared)
-    types = [*type_histories(workers), *(move.type for move in moves)]
-    return not types or any(task_name(kind) is None for kind in types)
 
 
 def _groups(sources: Sources, name: str) -> list[str]:
@@ -282,9 +288,9 @@ def _groups(sources: Sources, name: str) -> list[str]:
     return [name] if outbox is None else [f"{name}@{outbox}", name]
 
 
-def owns_queue(consumer: Consumer | None) -> bool:
-    """Return False if the consumer's `Source` names what another team may own."""
-    return consumer is None or not consumer.source.other_than("exchanges", "start")
+def owns_queue(source: Source) -> bool:
+    """Return False if the source names what another team may own."""
+    return not source.other_than("exchanges", "start")
 
 
 def _other_reader(sources: Sources, broker_name: str, broker: Broker, group: str) -> str | None:

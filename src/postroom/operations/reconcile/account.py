@@ -10,7 +10,7 @@ from postroom import ids
 from postroom._internal.clock import to_micros
 from postroom.app.wiring import resources_of
 from postroom.broker import Broker, HasDeadLetters
-from postroom.checks.takeovers import Takeover, covers, unfinished_takeovers
+from postroom.checks.takeovers import Takeover, unfinished_takeovers
 from postroom.consumer import Consumer
 from postroom.desk.losses import Ledger
 from postroom.errors import ListingUnavailable
@@ -19,6 +19,7 @@ from postroom.operations.dead.sources import BrokerSource
 from postroom.operations.groups import has_handler, published_topic, receives
 from postroom.operations.history import AuditHistory
 from postroom.operations.notices import Notice, counted
+from postroom.operations.old_topics import left_topics
 from postroom.operations.passive import can_browse
 from postroom.operations.positions import OriginalOrder, Ranked, unknown_order
 from postroom.operations.reconcile.candidates import Candidates
@@ -27,7 +28,7 @@ from postroom.operations.reconcile.model import ConsumerBalance
 from postroom.operations.selection import scan_rows
 from postroom.operations.sources import Sources
 from postroom.store import Query, inbox_route
-from postroom.store.consumers import INBOX_PRECISION, consumer_record
+from postroom.store.consumers import FOREVER, INBOX_PRECISION, consumer_record, covers
 from postroom.store.reconciling import SentRow
 
 _CONNECTOR_LAG = timedelta(minutes=5)
@@ -67,6 +68,7 @@ class Account:
         self._counts: Counter[str] = Counter()
         self._unknown: Counter[str] = Counter()
         self._takeovers: Sequence[Takeover] | None = None
+        self._left_topics: Collection[tuple[str, str]] | None = None
         self._by_former: Counter[str] = Counter()
         """By a former consumer of its types: the messages that it has handled."""
         self._kind_of = lru_cache(maxsize=4096)(self._classify)
@@ -76,7 +78,8 @@ class Account:
         postroom, consumer = self._sources.postroom, self._consumer
         route = postroom.routes.named(route_name)
         message = Message(type=kind, topic=published_topic(postroom, route, topic), payload=b"")
-        if not has_handler(postroom, consumer, route_name, topic, kind):
+        was_left = (kind, message.topic) in (self._left_topics or ())
+        if not (was_left or has_handler(postroom, consumer, route_name, topic, kind)):
             if consumer.type_from is not None and receives(postroom, consumer, route, message):
                 return "it sets `type_from`, so their handler is unknown"
             return _NOT_SUBSCRIBED
@@ -90,6 +93,10 @@ class Account:
 
     async def add(self, rows: Sequence[SentRow]) -> None:
         """Look up a page of sent rows."""
+        if self._left_topics is None and not self._home.down:
+            with self._sources.tolerating(self._home):
+                record = await consumer_record(self._home.store, self.name)
+                self._left_topics = left_topics(self._consumer, record)
         kinds: dict[str, list[SentRow]] = defaultdict(list)
         for row in rows:
             kinds[self._kind_of(row.route, row.topic, row.type)].append(row)
@@ -139,10 +146,11 @@ class Account:
             store = sources.inbox(takeover.old).store
             if takeover.new != self.name:
                 continue
-            for history in takeover.types:
-                ids = [row.id for row in rows if covers([history.type], row.type)]
+            for period in takeover.types:
+                ids = [row.id for row in rows if covers([period.type], row.type)]
                 times = await store.consumer_tables().handled_times(takeover.old, ids)
-                own = {row_id for row_id, at in times.items() if at <= history.ids_until_at}
+                until = (period.until or FOREVER) + INBOX_PRECISION
+                own = {row_id for row_id, at in times.items() if at <= until}
                 self._by_former[takeover.old] += len(own)
                 handled |= own
         return handled

@@ -11,7 +11,6 @@ from postroom.consumer.derived import is_local
 from postroom.errors import ConsumerNotFound, InvalidOperation
 from postroom.operations.history import AuditHistory
 from postroom.operations.notices import Notice
-from postroom.operations.old_topics import SentToOldTopics
 from postroom.operations.reconcile.account import Account
 from postroom.operations.reconcile.model import ConsumerBalance, Reconciliation
 from postroom.operations.selection import Selection, matching_sent, with_spellings
@@ -50,13 +49,12 @@ async def compare(
         for inbox in [sources.inbox(consumer.name)]
     ]
     seqs, selection = await outbox.sent_seqs(selection.since), with_spellings(selection)
-    position, sent, old_topics = seqs.start, 0, SentToOldTopics(sources, consumers)
+    position, sent = seqs.start, 0
     while position < seqs.stop and (page := await outbox.sent_rows(position, limit=_PAGE)):
         rows = matching_sent(page, selection)
         async with task_group() as group:
             for account in accounts:
                 group.create_task(account.add(rows))
-        await old_topics.add(rows)
         position, sent = page[-1].seq + 1, sent + len(rows)
         if progress is not None:
             progress(sent, min((position - seqs.start) / len(seqs), 1))
@@ -65,7 +63,6 @@ async def compare(
             group.create_task(account.close(include_in_flight=include_in_flight))
             for account in accounts
         ]
-    await old_topics.warn()
     await _note_gaps(sources)
     warn_of_sensitive(sources, consumers, verb="compared")
     pruned_before = _note_prune(sources, histories[sources.main].sent_cutoff, selection.since)

@@ -36,7 +36,6 @@ from postroom.operations.history import PruneCutoff, prune_cutoffs
 from postroom.operations.notices import Notice
 from postroom.operations.old_topics import unsent_to_old_topics
 from postroom.operations.passive import can_browse, ping
-from postroom.operations.shared_groups import shared_groups
 from postroom.operations.sources import Database, Sources
 from postroom.operations.status import advice, losses, skips, upgrade
 from postroom.operations.status.gaps import NOT_CHECKED
@@ -333,10 +332,6 @@ class Checker:
             self._health = [health for health in status.findings if health.severity == "problem"]
             self._findings += [health for health in status.findings if health.severity != "problem"]
             self._findings += filter(None, map(_as_finding, status.warnings))
-            for broker in status.brokers:
-                queues, probe = broker.queues or (), self._probe
-                async for finding in shared_groups(self._sources, broker.name, queues, probe=probe):
-                    self._add(finding)
             if not self._sources.main.down:  # its consumers would be paused
                 self._findings += unconsumed_queues(status, self._postroom.name, self._sources)
         except PostroomError as error:

@@ -19,7 +19,7 @@ from postroom.broker import (
 from postroom.checks.broker import missing_queues
 from postroom.checks.finding import CONSUMER_PATH
 from postroom.checks.store import replication
-from postroom.checks.takeovers import covers, takeovers
+from postroom.checks.takeovers import takeovers
 from postroom.consumer import Consumer
 from postroom.message import State
 from postroom.operations.groups import consumer_of_group
@@ -47,6 +47,7 @@ from postroom.operations.status.schedules import (
 from postroom.outboxes.member import ABANDONED
 from postroom.settings import HealthOptions
 from postroom.store import Pause, inbox_route, route_title
+from postroom.store.consumers import covers
 from postroom.store.external import ReplicationStatus
 
 _ON_DEMAND = "if a scheduler starts the workers, set health.on_demand"
@@ -350,8 +351,8 @@ def _if_moved(
     is_declared = any(consumer.name == name for consumer in (*sources.consumers, *application))
     if is_declared and not message_type:
         return finding
-    for takeover in takeovers(workers, sources.consumers, application):
-        types = [history.type for history in takeover.types]
+    for takeover in takeovers(sources.records, workers, sources.consumers, application):
+        types = [period.type for period in takeover.types]
         if takeover.old == name and (not message_type or covers(types, message_type)):
             fix = f"{takeover.new} has taken its handler over; stop both consumers' workers and run"
             return replace(finding, fix=fix, command=takeover.command)

@@ -9,6 +9,7 @@ from dataclasses import asdict, dataclass, field, replace
 from datetime import timedelta
 from functools import partial
 from typing import Any
+from weakref import WeakKeyDictionary
 
 from postroom._gap_log import GapLog
 from postroom._internal.clock import LONGEST
@@ -90,6 +91,7 @@ from postroom.store import (
     pauses_by_route,
     periodic_task_of,
 )
+from postroom.store.consumers import ConsumerRecord
 from postroom.store.waits import waits_without_failure
 from postroom.store.workers import Worker
 
@@ -145,6 +147,7 @@ class StatusReader:
         self._stalls = Stalls()
         self._readings: dict[tuple[Postroom, str | None], SharedReading[Status | str]] = {}
         """By outbox, and by the owner of the database."""
+        self._records = WeakKeyDictionary[Postroom, dict[str | None, Sequence[ConsumerRecord]]]()
         self._gap_logs: dict[Postroom, dict[str | None, GapLog]] = defaultdict(dict)
         """Likewise."""
         self._unnamed: Sequence[str] = ()
@@ -246,6 +249,8 @@ class StatusReader:
 
     async def _judge(self, status: Status, sources: Sources, *shared: StatusFinding) -> Status:
         status = await self._ages.complete(status, sources, self._limits.max_queue_age)
+        by_database = self._records.get(sources.postroom, {}).values()
+        sources.records = [record for records in by_database for record in records]
         own_logs = self._gap_logs[sources.postroom].values()
         all_logs = [log for logs in self._gap_logs.values() for log in logs.values()]
         status = replace(status, gaps=find_gaps(status, sources, own_logs, all_logs))
@@ -332,6 +337,7 @@ class StatusReader:
         pauses = await pauses_by_route(store)
         paused = filter(None, map(consumer_of, pauses))
         workers = await store.workers()
+        self._records.setdefault(postroom, {})[database.owner] = await store.consumers()
         # One that has ignored all its messages may have no inbox row.
         working = (worker.consumer for worker in workers if worker.is_alive or worker.skipped)
         known = {*known_consumers(stats), *sources.homes, *paused, *working}
