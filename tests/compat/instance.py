@@ -15,6 +15,8 @@ from datetime import UTC, datetime, timedelta
 from uuid import uuid7
 from zlib import crc32
 
+import pymysql
+
 from postroom import Inbox, Message, Postroom, RelayOptions, Settings
 from postroom.webhooks import StandardWebhooks, WebhookReceiver
 from tests.compat import task_traffic
@@ -23,6 +25,7 @@ from tests.compat.connections import execute, transactions
 INTERVAL = 0.1
 """Seconds between orders; a slow host must keep up with them."""
 LEASE = 3
+DEADLOCK = 1213
 SIGNER = StandardWebhooks("whsec_YSBrZXkgZm9yIHRoZSB1cGdyYWRlIHRlc3Q=")
 KINDS = ("placed", "plain", "moved", "cancelled")
 
@@ -70,6 +73,17 @@ def put_in_plain_sql(connection, customer, number):
     execute(connection, f"insert into postroom_outbox ({columns}) values ({row})")  # noqa: S608
 
 
+def commit(begin, work):
+    """Run a transaction; on MySQL, an ALTER TABLE can make it the victim of a deadlock."""
+    while True:
+        try:
+            with begin() as connection:
+                return work(connection)
+        except pymysql.OperationalError as error:
+            if error.args[0] != DEADLOCK:
+                raise
+
+
 def produce(customer, number):
     """Use each feature of a producer once."""
     outbox, now = app.sync_outbox, datetime.now(UTC)
@@ -77,25 +91,33 @@ def produce(customer, number):
     def message(kind, deliver_at=None):
         return Message(type=kind, key=customer, payload=b"%d" % number, deliver_at=deliver_at)
 
-    with as_debouncer() as connection:
+    def place(connection):
         execute(connection, f"insert into placed values ('{customer}', {number})")  # noqa: S608
         outbox.put(connection, message("placed"))
         tasks.defer(connection, customer, number)
-    with as_writer() as connection:
+
+    def schedule(connection):
         put_in_plain_sql(connection, customer, number)
-        (moved,) = outbox.put(connection, message("moved", now + timedelta(hours=1)))
-        reminder = message("cancelled", now + timedelta(hours=1))
+        outbox.put(connection, moved)
         assert outbox.put(connection, reminder, unique=number)
-    with as_planner() as connection:
+
+    def replan(connection):
         assert outbox.cancel(connection, reminder.id) == 1
         assert outbox.move(connection, moved.id, deliver_at=now) == 1
+
+    def handle_once(connection):
+        with Inbox(app.store, "own-loop").once(connection, f"once-{number}") as is_first:
+            if is_first:
+                record(connection, "once", customer, number)
+
+    moved, reminder = (message(kind, now + timedelta(hours=1)) for kind in ("moved", "cancelled"))
+    commit(as_debouncer, place)
+    commit(as_writer, schedule)
+    commit(as_planner, replan)
     body = json.dumps({"type": "paid", "customer": customer, "number": number}).encode()
     for _ in range(2):
         assert receiver.receive(SIGNER.sign(f"paid-{number}", body), body).status == 200
-        inbox = Inbox(app.store, "own-loop")
-        with as_consumer() as connection, inbox.once(connection, f"once-{number}") as is_first:
-            if is_first:
-                record(connection, "once", customer, number)
+        commit(as_consumer, handle_once)
 
 
 if __name__ == "__main__":
