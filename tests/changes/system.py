@@ -60,17 +60,20 @@ class System:
         for database in self._databases():
             query(database, EFFECTS)
 
-    def begin(self, *releases, is_stuck=False):
+    def begin(self, *releases, is_stuck=False, first=()):
         """Run the first release until it has effects, and waiting, dead and scheduled messages.
 
         The handlers then become slow, so that the change meets a backlog.
         If `is_stuck`, the first release cannot handle its messages, so they only wait.
+        `first` has commands to run before the workers start.
         """
         self.write(*releases)
         (self.faults / "failing").touch()
         for name in releases[0]:
             self.run(f"postroom --app {name}:app init")
             self.run(f"postroom --app {name}:app topology --apply")
+        for command in first:
+            self.run(command)
         self.start("workers")
         self.start("relays")
         self.start_producer()

@@ -373,7 +373,9 @@ def test_two_services_with_one_consumer_name(follow, system, shop, new_database,
     )
     old = {"shop": shop, "sales": sales, "support": support}
     renamed = replace(support, consumers={"support": support.consumers["desk"]})
-    system.begin(old, old | {"support": renamed}, is_stuck=not is_same)
+    # As after an upgrade, or on a broker that does not show the other service.
+    adopt = [f"postroom --app {name}:app topology --adopt desk" for name in ("sales", "support")]
+    system.begin(old, old | {"support": renamed}, is_stuck=not is_same, first=adopt)
 
     def discard(command):
         if not is_same:
