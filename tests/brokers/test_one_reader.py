@@ -128,6 +128,8 @@ async def test_two_workers_keep_the_order_through_a_retry_and_a_rolling_deploy(b
 
 
 async def test_what_a_killed_reader_without_a_lease_held_comes_first(bank):
+    async with bank.worker("old"):  # it records the group, which the killed reader then uses
+        pass
     await bank.publish(range(STEPS))
     async with bank.client() as killed:
         killed.set_ordered("ledger", ordered=False)

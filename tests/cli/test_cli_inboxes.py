@@ -134,7 +134,8 @@ def test_what_waits_for_another_version_says_so(shop: Shop) -> None:
 
 
 def test_status_tells_consumers_from_the_outbox(shop: Shop) -> None:
-    unknown = Retry(delay=LATER, error="no handler takes shop.refunded", attempted=False)
+    error = "no handler takes shop.refunded"
+    unknown = Retry(delay=LATER, error=error, wait_reason="no_handler", attempted=False)
     shop.keep(given_up(shop.order(1)), Kept("billing", shop.order(2), unknown))
     early = Retry(delay=LATER, error="waits for version 4 of k", blocks=False, attempted=False)
     shop.keep(Kept("billing", shop.order(3)), Kept("billing", shop.order(4, key="k"), early))

@@ -27,7 +27,7 @@ def test_status_counts_by_route_and_state(shop: Shop) -> None:
     assert seen["outbox"]["routes"]["default"]["ready"] == 2
     assert seen["outbox"]["routes"]["default"]["oldest_unsent_seconds"] >= 0
     assert seen["outbox"]["routes"]["parcels"]["held"] == 2
-    assert seen["store"]["schema_version"] == 8
+    assert seen["store"]["schema_version"] == 10
     assert seen["broker"]["reachable"] is True
 
 

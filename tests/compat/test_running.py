@@ -65,4 +65,4 @@ async def test_a_released_handover_holds_its_key_until_its_worker_is_lost(databa
 
 
 async def test_running_attempts_are_stored_as_released(server):
-    await assert_written_as_released("running", server, running.fill)
+    await assert_written_as_released("running", server, running.fill, converted={"error"})

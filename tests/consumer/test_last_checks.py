@@ -129,7 +129,7 @@ async def test_a_row_that_arrives_behind_a_waiting_one_is_held(billing):
 async def test_no_transaction_passes_during_the_pause_after_a_failover(billing):
     database = SharedParts(billing.consumer(), "", stepping=False).database
     assert await database.verify_begin() is None
-    pause = Pause(route=ROUTE, since=datetime.now(UTC), actor=PAUSE_ACTOR)
+    pause = Pause(route=ROUTE, since=datetime.now(UTC), actor=PAUSE_ACTOR, cause="failover")
     database.pause.update([pause])
 
     with pytest.raises(StoreUnavailable, match=re.escape(PAUSE_REASON)):

@@ -86,6 +86,8 @@ async def test_a_message_leaves_the_read_of_cancellations_to_the_next_tick(serve
     reads = AsyncMock(return_value={})
 
     async def read_and_be_late(watcher):
+        await watcher.first_heartbeat.wait()
+        reads.reset_mock()
         await watcher.refresh(0)
         clock.monotonic = lambda: 1.1
         await billing.publish(OrderPlaced("ann", 1))

@@ -61,7 +61,8 @@ def test_each_problem_fires_the_alert_that_the_reference_names(tmp_path):
 def test_each_problem_of_the_status_has_a_code_and_each_code_a_problem():
     """Mypy finds a finding without a code that comes from another package."""
     modules = (ROOT / "src/postroom/operations/status").glob("*.py")
-    source = "".join(module.read_text() for module in modules if module.name != "doctor.py")
+    of_doctor = {"doctor.py", "upgrade.py"}
+    source = "".join(module.read_text() for module in modules if module.name not in of_doctor)
 
     assert not re.findall(r".*\bFinding\(.*", source), "use StatusFinding, which has a code"
     assert set(re.findall(r"ProblemCode\.(\w+)", source)) == set(ProblemCode.__members__)

@@ -105,5 +105,5 @@ class Shop:
 
     def as_in_release_0_4(self):
         """Remove what that release did not record."""
-        self.execute("update postroom_outbox set error = 'RuntimeError' where state = 'dead'")
+        self.execute("update postroom_outbox set wait_detail = null where state = 'dead'")
         self.execute("delete from postroom_worker")

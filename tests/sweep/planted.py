@@ -408,7 +408,7 @@ BUGS = {
     ),
     "transaction-ignores-the-failover-pause": Bug(
         "consumer/transactions/server_fence.py",
-        "pause.actor == PAUSE_ACTOR",
+        'pause.cause == "failover"',
         "False",
         "stored in a pause",
         seed=75,
@@ -768,8 +768,8 @@ BUGS = {
     ),
     "claim-survives-a-rollback": Bug(
         "stores/memory/changes.py",
-        "self.claims[digest] = now + window",
-        "self.tables.claims[digest] = now + window",
+        "self.claims[digest] = (None, now + window)",
+        "self.tables.claims[digest] = self.claims[digest] = (None, now + window)",
         "suppressed",
         seed=5,
     ),

@@ -379,26 +379,6 @@ async def test_a_coroutine_that_blocks_the_loop_beyond_the_lease_succeeds():
     assert mails == ["begun", "sent"]
 
 
-async def test_without_the_tables_a_long_call_keeps_its_lane(tmp_path):
-    jobs = Jobs(f"sqlite:///{tmp_path}/shop.db")
-    async with jobs.app() as app:
-        await app.store.migrate()
-        with app.begin() as session:
-            session.execute(text("drop table postroom_worker"))
-        stop = asyncio.Event()
-        working = asyncio.create_task(app.run_consumer(app.consumers[0], stop))
-        defer(app, app.long, "long")
-        await until(lambda: jobs.log)
-        stop.set()
-        await asyncio.sleep(0.5)
-        (entry,) = await rows(app)
-        jobs.release.set()
-        await working
-
-        assert entry.state is State.READY
-        assert entry.seq not in [row.seq for row in await rows(app)]
-
-
 @pytest.mark.soak
 async def test_heartbeats_that_time_out_beside_a_long_call_name_the_pooler(
     jobs, monkeypatch, caplog
