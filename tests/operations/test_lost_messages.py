@@ -1,8 +1,9 @@
 """Running processes find lost messages by default, and no prune deletes their last copy."""
 
 import asyncio
+import sqlite3
 import threading
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, closing
 from datetime import UTC, datetime, timedelta
 
 import pytest
@@ -45,12 +46,13 @@ def quick_rounds(monkeypatch):
 
 
 class Shop:
-    def __init__(self, app, topic, **options):
+    def __init__(self, app, topic, name=CONSUMER, inbox_store=None, **options):
         self.app, self.topic, self.operations = app, topic, Operations(app)
         self.billed, self.may_bill = [], threading.Event()
         self.may_bill.set()
         inbox = options.pop("inbox", True)
-        self.billing = app.consumer(CONSUMER, lease="2s", **options)
+        options |= {"store": inbox_store} if inbox_store else {}
+        self.billing = app.consumer(name, lease="2s", **options)
 
         @self.billing.on(topic, inbox=inbox)
         def bill(message):
@@ -246,6 +248,41 @@ async def test_what_cannot_be_checked_is_shown_and_holds_no_prune_back(tmp_path,
         (note,) = [one for one in status.warnings if one.code == "losses_not_checked"]
         assert reason in note.message
         assert (await shop.lost(), (await shop.prune()).sent) == ([], 2)
+
+
+async def test_a_renamed_consumer_takes_over_the_losses_and_the_unchecked_messages(shop, tmp_path):
+    await shop.lose(1)
+    await shop.check()
+    await shop.lose(2)
+    with closing(sqlite3.connect(tmp_path / "queue.db", autocommit=True)) as broker:
+        broker.execute("delete from message")  # a new group would get the retained ones
+
+    async with opened(tmp_path, name="invoicing") as renamed:
+        assert (await renamed.operations.move(CONSUMER, "invoicing").apply(actor="ada")).retired
+        assert (await renamed.prune()).sent == 1
+        await renamed.check()
+        assert [text[:15] for text in await renamed.lost()] == ["2 sent messages"]
+        report = await renamed.operations.reconcile()
+        await renamed.operations.repair(report).apply(actor="ada")
+        await renamed.handle(3)
+
+    assert renamed.billed == [1, 2, 3]
+
+
+async def test_a_retired_consumer_with_its_own_database_holds_no_prune_back(tmp_path):
+    async with Postroom.from_url(f"sqlite:///{tmp_path}/billing.db") as own:
+        await own.store.migrate()
+        async with opened(tmp_path, begin=own.begin, inbox_store=own.store) as shop:
+            await shop.handle(0)
+            await shop.lose(1)
+            await shop.check()
+            await shop.send(2)
+            await shop.operations.retire(CONSUMER).apply(actor="ada")
+
+    async with Postroom(shop.app.settings) as app:
+        operations = Operations(app)
+        assert (await operations.prune(sent_older_than=NOW).apply(actor="ada")).sent == 3
+        assert "messages_lost" not in {one.code for one in (await operations.status()).findings}
 
 
 async def test_an_idle_round_writes_nothing(shop):

@@ -146,9 +146,7 @@ class LossWatch:
 
     async def _current(self) -> LossCheck | None:
         """Return the recorded check, after writing what this consumer's code changes about it."""
-        consumer = self._consumer
-        checks = await self._outbox.loss_checks()
-        check = next((check for check in checks if check.consumer == consumer.name), None)
+        consumer, check = self._consumer, await self._ledger.check()
         reason = unchecked_reason(consumer, self._broker)
         shares = consumer.store.location == self._outbox.location
         unchecked = reason or self._partly_unchecked()

@@ -5,7 +5,7 @@ meant for it, or are recorded as lost. Later ones may still be on their way.
 """
 
 from collections import Counter
-from collections.abc import AsyncIterator, Mapping, Sequence
+from collections.abc import AsyncIterator, Callable, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from datetime import datetime
 
@@ -13,7 +13,7 @@ from postroom._internal.clock import nearest_moment, to_micros
 from postroom.message import State
 from postroom.store import Query, Store, consumer_of, inbox_route
 from postroom.store.consumers import consumer_record
-from postroom.store.reconciling import SentRow
+from postroom.store.reconciling import LossCheck, SentRow
 
 _PAGE = 2000
 _ALL = 2**31 - 1
@@ -99,6 +99,48 @@ class Ledger:
                 await self.outbox.forget_losses(self.consumer, sorted(arrived))
             elif not complete:
                 return
+
+    async def check(self) -> LossCheck | None:
+        """Return how far the consumer was checked."""
+        checks = await self.outbox.loss_checks()
+        return next((check for check in checks if check.consumer == self.consumer), None)
+
+    async def end(self) -> None:
+        """Stop checking a retired consumer, and let prunes delete what it has lost."""
+        if await self.check() is not None:
+            await self._restart(lambda _: None, ())
+        async for page in self.lost():
+            await self.outbox.forget_losses(self.consumer, [row.seq for row in page])
+
+    async def take_over(self, old: Ledger, moves: Callable[[SentRow], bool]) -> None:
+        """Take the losses of the moving types, and check the rows that `old` has not reached."""
+        check = await old.check()
+        if check is None or (since := check.checked_until) is None:
+            return
+
+        def earliest(own: int | None) -> int:
+            return min(own or since, since)
+
+        await self._restart(earliest, ())
+        if old.consumer != self.consumer:
+            async for page in old.lost():
+                seqs = [row.seq for row in page if moves(row)]
+                await self._restart(earliest, seqs)
+                await self.outbox.forget_losses(old.consumer, seqs)
+
+    async def _restart(self, at: Callable[[int | None], int | None], lost: Sequence[int]) -> None:
+        """Change `checked_until`; the new `checked_at` stops a round that has read the old one."""
+        is_saved = False
+        while not is_saved:
+            old = await self.check()
+            new = LossCheck(
+                consumer=self.consumer,
+                shares_database=self.inbox.location == self.outbox.location,
+                checked_until=at(old.checked_until if old else None),
+                checked_at=old.checked_at + 1 if old else 0,
+            )
+            previous = old.checked_at if old else None
+            is_saved = await self.outbox.save_loss_check(new, previous=previous, lost=lost)
 
 
 @dataclass(slots=True)

@@ -13,7 +13,7 @@ Stored messages get the header `postroom-moved-from`. Ids are copied with their 
 those of other types unless an outbox row shows the type. Key versions are copied if the new
 consumer has `versions`, unless the old one remains and the new one has versions of its own types.
 The new consumer skips a broker's retained history, even where the ids are pruned. Schedules,
-cancellations, gaps and an operator's pause go along.
+cancellations, gaps, losses and an operator's pause go along.
 
 Old code that starts after a move binds its group again. If it has handled none of the types, a
 second move stores the new group's backlog first, and changes no id or version of the new consumer.
@@ -117,6 +117,7 @@ class Move:
         if not plan.is_repeat:
             await records.move_schedules(actor)
             await records.copy_gaps(actor)
+            await records.move_losses()
         if plan.uses_broker or plan.empties_group:
             await backlog.empty_old()
             await records.move_rows()
@@ -190,6 +191,7 @@ class Move:
             queues,
             old.consumer.source,
             is_empty=plan.empties_group,
+            keeps_name=plan.keeps_name,
         ).run(actor, progress)
         return True
 

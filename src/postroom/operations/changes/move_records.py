@@ -1,4 +1,4 @@
-"""The steps of a move in the databases: stored messages, ids, versions, schedules and gaps."""
+"""The steps of a move in the databases: stored messages, ids, versions, schedules and losses."""
 
 from collections.abc import Sequence
 from dataclasses import replace
@@ -8,6 +8,7 @@ from functools import lru_cache, partial
 from postroom._derived_ids import MOVED_FROM
 from postroom._gap_log import RECORDED, GapLog, open_gaps, write_gap
 from postroom._internal.clock import to_micros
+from postroom.desk.losses import Ledger
 from postroom.message import Entry, Message, State
 from postroom.operations.changes.consumer_change import Progress, stored_pages
 from postroom.operations.changes.move_plan import MovePlan
@@ -16,6 +17,7 @@ from postroom.route import local_type
 from postroom.store import inbox_route, periodic_route
 from postroom.store.cancellations import read_cancellations
 from postroom.store.consumers import FOREVER, INBOX_PRECISION, NEVER
+from postroom.store.reconciling import SentRow
 from postroom.store.reserved_ids import all_workers
 from postroom.store.waits import IDENTIFIED_AGAIN, with_error
 from postroom.store.workers import fingerprint
@@ -156,6 +158,16 @@ class RecordMove:
             if gap.group == old.consumer.group and (plan.retires or gap.topic in plan.topics):
                 moved = replace(gap, group=new.consumer.group)
                 await write_gap(audit, RECORDED, moved, actor=actor)
+
+    async def move_losses(self) -> None:
+        """Keep the last copies of the messages that the new consumer now lacks."""
+        plan, outbox = self._plan, self._plan.sources.main.store
+        old, new = (Ledger(outbox, side.database.store, side.name) for side in (plan.old, plan.new))
+
+        def moves(row: SentRow) -> bool:
+            return bool(plan.moving_type(Message(type=row.type, topic=row.topic, payload=b"")))
+
+        await new.take_over(old, moves)
 
 
 def _lacks_handler(row: Entry) -> bool:

@@ -23,6 +23,7 @@ from postroom.broker import (
 )
 from postroom.checks.takeovers import GUIDE, unfinished_takeovers
 from postroom.consumer.records import recorded_source
+from postroom.desk.losses import Ledger
 from postroom.errors import (
     BrokerUnavailable,
     ConsumerNotFound,
@@ -61,6 +62,8 @@ class Retirement:
     """Tells what other teams own."""
     is_empty: bool = False
     """Whether a move has emptied the groups, so that a deleted message is a loss."""
+    keeps_name: bool = False
+    """Whether a move has taken the consumer to another database."""
 
     async def count(self) -> ConsumerChangeResult:
         """Return what it would delete."""
@@ -138,6 +141,8 @@ class Retirement:
                 await store.resume(paused, actor=actor, reason="retired")
         workers = [worker.name for worker in await store.workers() if worker.consumer == name]
         await tables.delete_consumer(name, workers)
+        if not self.keeps_name:
+            await Ledger(self.sources.main.store, store, name).end()
         await store.change_consumer(
             name, lambda old, _: replace(old, owns_group=False, subscriptions=())
         )
