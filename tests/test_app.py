@@ -179,7 +179,7 @@ async def test_the_end_closes_both(tmp_path: Path) -> None:
     )
     async with Postroom(settings) as postroom:
         await postroom.store.migrate()
-        assert (await postroom.store.stats()).schema_version == 8
+        assert (await postroom.store.stats()).schema_version == 10
 
     with pytest.raises(StoreError, match="not open"):
         await postroom.store.stats()
@@ -201,7 +201,7 @@ async def test_the_store_stays_open_until_the_last_block_ends(tmp_path: Path) ->
                 pass
             return (await postroom.store.stats()).schema_version
 
-    assert await asyncio.gather(first(), second()) == [None, 8]
+    assert await asyncio.gather(first(), second()) == [None, 10]
     with pytest.raises(StoreError, match="not open"):
         await postroom.store.stats()
 

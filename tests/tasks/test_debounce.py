@@ -316,7 +316,7 @@ def test_in_a_harness_the_claim_ends_when_drain_starts_the_call(wiki):
 
 
 async def test_without_the_table_the_transaction_goes_on(wiki):
-    wiki.sql("drop table postroom_debounce")
+    wiki.sql("alter table postroom_debounce rename to former")
 
     with wiki.app.begin() as session:
         with pytest.raises(SchemaMismatch, match=r"postroom_debounce.*postroom init"):

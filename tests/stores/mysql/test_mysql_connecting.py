@@ -340,7 +340,7 @@ async def test_the_store_follows_the_writable_host(flavour):
             query(second.url, "set global read_only = 1")
             with pytest.raises(StoreUnavailable, match="read-only"):
                 await stage.lease("nobody")
-            assert (await stage.store.stats()).schema_version == 5
+            assert (await stage.store.stats()).schema_version == 7
             query(first.url, "set global read_only = 0")
             await stage.lease("two")
             assert relays() == [[b"two"], [b"one"]]
