@@ -134,7 +134,7 @@ def test_what_waits_for_another_version_says_so(shop: Shop) -> None:
 
 
 def test_status_tells_consumers_from_the_outbox(shop: Shop) -> None:
-    error = "no handler takes shop.refunded"
+    error = "no handler takes shop.order-placed"
     unknown = Retry(delay=LATER, error=error, wait_reason="no_handler", attempted=False)
     shop.keep(given_up(shop.order(1)), Kept("billing", shop.order(2), unknown))
     early = Retry(delay=LATER, error="waits for version 4 of k", blocks=False, attempted=False)
@@ -151,11 +151,11 @@ def test_status_tells_consumers_from_the_outbox(shop: Shop) -> None:
         "consumer billing: 1 dead (postroom dead list --from billing)",
         "3 messages are stored for consumer billing, which is not running",
         (
-            "consumer billing: messages wait, because no handler takes shop.refunded (deploy its "
-            "handler; if that has moved to another consumer, run `postroom move billing NEW`; "
+            "consumer billing: messages wait, because no handler takes shop.order-placed (deploy "
+            "its handler; if that has moved to another consumer, run `postroom move billing NEW`; "
             'if the type is unwanted, set errors={UnknownType: "ignore"}, or delete its '
             "stored messages: postroom discard --from billing --type "
-            "shop.refunded)"
+            "shop.order-placed)"
         ),
     ]
     assert (alone.json["outbox"]["unsent"], alone.json["outbox"]["dead"]) == (0, 0)

@@ -269,7 +269,9 @@ async def test_a_handlers_first_query_sees_what_was_committed_since_its_mark(bil
     counts = []
 
     async def read_after_a_commit(_order, _context, sql):
-        query(billing.place.url, "insert into postroom_audit values (null, 0, 'other', '', '', 0)")
+        query(
+            billing.place.url, "insert into postroom_audit values (null, 0, 'other', '', '', 0, 1)"
+        )
         counts.append(await sql("select 1 from postroom_audit where actor = 'other'"))
 
     on_handling(billing, read_after_a_commit)

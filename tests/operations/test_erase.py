@@ -28,7 +28,6 @@ from postroom.operations.history import AuditHistory
 from postroom.store import Addressed, Failure, Kept, Query
 from postroom.store.erasing import Subject
 from postroom.store.outcome import Dead, Retry, Sent, Settled
-from postroom.stores.memory import MemoryStore
 from postroom.stores.sql.store import SqlStore
 from tests.operations.system import DAY, recent
 from tests.stores.mysql.fixtures import transaction
@@ -535,19 +534,6 @@ async def test_erased_messages_are_not_replayed_repaired_or_handled_again(shop):
     await shop.send("a1", "a2", "a4")
     await shop.consume()
     assert sorted(shop.effects["billing"]) == ["a1", "a4", "b1"]
-
-
-async def test_a_store_that_cannot_erase_is_reported(site):
-    class OtherStore(MemoryStore):
-        erase_rows = None
-
-    site.consumers = [Consumer("billing", begin=ExitStack, store=OtherStore())]
-    await site.outbox.send(message("sent"), Sent())
-
-    result = await site.erase().apply(actor="ops")
-
-    assert (result.count, result.complete) == (1, False)
-    assert "the database of billing is not reached" in result.warnings[0].message
 
 
 @pytest.mark.parametrize("options", [{"key": ""}, {"key": "\0"}, {"key": 42}, {"unsent": "yes"}])

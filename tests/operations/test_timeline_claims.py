@@ -30,7 +30,7 @@ async def test_random_microseconds_of_an_inbox_row_do_not_turn_a_replay_into_a_d
     system.sql("update postroom_inbox set handled_at = ?", to_micros(NOON) + 1)
     for action, seconds in (("replay", 0.5), ("discard", 2)):
         system.sql(
-            "insert into postroom_audit values (null, ?, 'a', ?, ?, 1)",
+            "insert into postroom_audit values (null, ?, 'a', ?, ?, 1, 1)",
             to_micros(NOON + timedelta(seconds=seconds)),
             action,
             json.dumps({"route": "inbox:billing"}),

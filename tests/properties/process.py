@@ -233,7 +233,7 @@ class Process:
                 }
                 self._witness.published(self, args[0], result)
             case "lease":
-                self._witness.leased(self, result)
+                self._witness.leased(self, result.lanes)
             case "settle":
                 self._witness.settled(self, args[0], args[1], result)
             case "hold":
