@@ -7,6 +7,7 @@ from datetime import timedelta
 import pytest
 
 from postroom.brokers.redis import RedisBroker
+from postroom.brokers.redis.consumer import GroupMissing
 from postroom.errors import BrokerUnavailable, DeliveryLost
 from postroom.lab.servers.proxy import Proxy
 from postroom.lab.servers.redis import RedisServer
@@ -182,6 +183,15 @@ async def test_a_group_that_was_dropped_stays_away_after_a_loss(
 
     async with billing(broker):
         assert {one.group for one in await broker.queues()} == {"billing"}
+
+
+async def test_a_script_that_lists_consumers_reports_a_missing_stream(
+    client: Client, redis_url: str
+) -> None:
+    broker = await prepared(client, redis_url)
+
+    with pytest.raises(GroupMissing):
+        await broker._consumer("billing").delete_idle_consumers("deleted", 1)
 
 
 async def test_without_its_group_a_consumer_is_told_what_to_do(

@@ -40,7 +40,7 @@ _SERVER_ERRORS = (
 _KEY_PERMISSIONS = ("one of the keys", "access a key")
 _DEMOTED = ("READONLY ", "MASTERDOWN ", "instance state changed")
 """Scripts, EXEC and blocked reads report a demotion inside an error with another code."""
-MISSING_GROUP = ("NOGROUP", "UNBLOCKED")
+MISSING_GROUP = ("NOGROUP", "UNBLOCKED", "no such key")
 """The prefixes of errors that mean that a stream or group no longer exists."""
 
 
