@@ -151,8 +151,7 @@ class MysqlProject(Project):
         return mysql.query(self.url, sql)
 
     def run_script(self, script):
-        for statement in filter(str.strip, script.split(";\n")):
-            self.sql(statement)
+        mysql.run_script(self.url, filter(str.strip, script.split(";\n")))
 
     def objects(self):
         return {name for (name,) in self.sql("show tables like '%postroom%'")}
@@ -262,8 +261,7 @@ def test_an_interrupted_upgrade_on_mysql_can_be_repeated(tmp_path, case, done):
     with mysql.database(case[1].url) as url:
         project = MysqlProject(tmp_path, url, "pymysql")
         project.revise(f"upgrade_tables({LATEST})")
-        for step in tables_for("mysql").upgrade(LATEST)[:done]:
-            project.sql(step.sql)
+        mysql.run_script(url, (step.sql for step in tables_for("mysql").upgrade(LATEST)[:done]))
 
         project.upgrade()
 

@@ -418,6 +418,7 @@ def relay_with_credentials_from_the_backend(folder, default):
     vault = {"user": default["USER"], "password": default["PASSWORD"]}
     without_login = default | {"ENGINE": "vault", "USER": "expired", "PASSWORD": ""}
     site = Site(folder, without_login, VAULT=vault, VAULT_ENGINE=default["ENGINE"])
+    site.settings["POSTROOM"] = {"broker": "sqlite:///broker.db"}
     relay = "call_command('postroom', 'relay', '--until-empty')"
     consume = "call_command('postroom', 'consume', 'shop.billing:billing', '--until-empty')"
 

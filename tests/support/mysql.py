@@ -1,6 +1,6 @@
 """Create a database for one test on MySQL or MariaDB, and query it."""
 
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from contextlib import contextmanager, suppress
 from typing import Any
 from urllib.parse import unquote, urlsplit
@@ -26,6 +26,13 @@ def query(url: str, sql: str, *values: object) -> list[Any]:
     with _cursor(url) as cursor:
         cursor.execute(sql, values or None)
         return list(cursor.fetchall())
+
+
+def run_script(url: str, statements: Iterable[str]) -> None:
+    """Run the statements in one session, as the `mysql` client does."""
+    with _cursor(url) as cursor:
+        for sql in statements:
+            cursor.execute(sql)
 
 
 @contextmanager

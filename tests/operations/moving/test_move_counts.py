@@ -223,7 +223,7 @@ async def test_a_repeated_move_leaves_a_later_group_of_the_old_name(shop):
     await move(shop)
     await put_in_old_queue(shop)
 
-    assert not (await move(shop)).retired
+    assert (await move(shop)).queued == 0
     assert [queue.ready for queue in await old_queues(shop)] == [1]
 
 

@@ -4,16 +4,16 @@ from collections.abc import Sequence
 from contextlib import suppress
 
 from postroom._internal import shell
-from postroom._internal.clock import from_micros, to_micros
+from postroom._internal.clock import from_micros
 from postroom._internal.patterns import matches_pattern
 from postroom.broker import HasBacklog, QueueStatus, Source
 from postroom.consumer.derived import is_local
 from postroom.consumer.options import ConsumerOptions
 from postroom.consumer.records import declared_record
+from postroom.desk.losses import Ledger
 from postroom.diagnostics import Problem
 from postroom.errors import BrokerError, StoreError, StoreUnavailable
 from postroom.route import Routes
-from postroom.store import Query, inbox_route
 from postroom.store.consumers import ConsumerRecord, consumer_record, covers
 from postroom.store.reconciling import SentRow
 
@@ -100,25 +100,18 @@ async def _changed_broker(options: ConsumerOptions, broker: object) -> Problem |
 
 async def _unhandled(options: ConsumerOptions, record: ConsumerRecord) -> list[str]:
     """Return the ids of the sent messages in its database that it has neither marked nor stored."""
-    store, name, routes = options.store, options.name, options.routes or Routes()
-    now, handled = to_micros(await store.now()), options.handlers.names()
-    cutoffs = (await store.pruned()).inbox_before
-    pruned = max((to_micros(cutoffs[each]) for each in {"", name} & cutoffs.keys()), default=0)
+    store, routes, handlers = options.store, options.routes or Routes(), options.handlers
+    ledger, handled = Ledger(store, store, options.name), handlers.names()
 
     def is_expected(row: SentRow) -> bool:
-        route, topic = routes.named(row.route), options.handlers.matcher.prefix + row.topic
+        route, topic = routes.named(row.route), handlers.matcher.prefix + row.topic
         if route is None or route.broker != options.broker or not covers(handled, row.type):
             return False
-        is_current = row.due_at >= pruned and (row.expires_at is None or row.expires_at > now)
-        return is_current and any(
-            period.uses_inbox and matches_pattern(period.topic or "", topic)
-            for period in record.subscriptions_to(row.type, from_micros(row.sent_at))
-        )
+        periods = record.subscriptions_to(row.type, from_micros(row.sent_at))
+        return any(matches_pattern(period.topic or "", topic) for period in periods)
 
     unhandled = set[str]()
     for first in (await store.sent_seqs(None))[-_PAGE * _PAGES :: _PAGE]:
         rows = filter(is_expected, await store.sent_rows(first, limit=_PAGE))
-        if absent := await store.unmarked(name, [row.id for row in rows]):
-            stored = await store.find(Query(route=inbox_route(name), ids=[*absent]), limit=_PAGE)
-            unhandled |= absent - {row.message.id for row in stored}
+        unhandled.update(row.id for row in await ledger.owed(list(rows)))
     return sorted(unhandled)

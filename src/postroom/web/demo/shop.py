@@ -90,6 +90,7 @@ class Shop:
         """Delete old messages, orders and invoices."""
         for store in (self.postroom.store, self.billing_store):
             desk = Desk(store, actor="demo")
+            desk.inboxes = {"billing": self.billing_store}
             await desk.prune_old(sent=_RETENTION.sent, inbox=_RETENTION.inbox)
         for begin, table in ((self._begin_shop, "orders"), (self._begin_billing, "invoices")):
             old = f"DELETE FROM {table} WHERE rowid <= (SELECT max(rowid) FROM {table}) - ?"  # noqa: S608 - constant names

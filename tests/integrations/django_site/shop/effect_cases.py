@@ -112,8 +112,9 @@ class Cases:
             thank.delay()
             thank.delay_on_commit()
 
-        with self.finds("other.*INSERT INTO shop_invoice repeats", "send_mail", r"delay\(.*retry"):
+        with self.finds("send_mail", r"delay\(.*retry"):
             check_handler(consumer, Placed("1"))
+        assert Invoice.objects.using("other").count() == 1, "a failed attempt rolls it back too"
 
     def test_a_handler_without_a_transaction(self):
         Invoice.objects.create(order="2")
