@@ -17,7 +17,7 @@ from postroom.lab.harness import MAX_WAIT, Harness
 from postroom.lab.scenario import Scenarios
 from postroom.lab.scenarios.helpers import open_shop
 from postroom.lab.servers.postgresql import PostgresqlServer
-from postroom.operations import Operations
+from postroom.operations import Operations, Reconciliation, Selection
 from postroom.settings import Settings
 
 SCENARIOS = Scenarios()
@@ -28,15 +28,27 @@ _TIMEOUT = timedelta(seconds=MAX_WAIT)
 
 @SCENARIOS.add("queue-purged", needs_broker=PURGE)
 async def queue_purged(harness: Harness) -> None:
-    """A queue is purged; reconcile finds and repairs exactly its messages.
+    """A queue is purged; reconcile counts exactly its messages, and repairs them in order.
 
-    One consumer's queue is purged; later orders are still queued during the comparison.
+    One consumer's queue is purged; later orders are still queued during the comparison, so the
+    repair includes the messages in flight.
     """
     await _handle_orders(harness)
     lost = await _send_orders(harness)
     cast("Purgeable", harness.env.broker).purge("billing")
     await _send_orders(harness)
-    await _repair(harness, lost, ["billing"])
+    async with shop_operations(harness) as operations:
+        report = await operations.reconcile()
+        listed = len(list(report.messages()))
+        harness.check(
+            f"it counted the {len(lost)} missing messages, and guessed none"
+            f" ({report.missing} counted, {listed} listed)",
+            (report.missing, listed) == (len(lost), 0),
+        )
+        selection = Selection(consumer="billing")
+        await _recover(
+            harness, operations, await operations.reconcile(selection, include_in_flight=True)
+        )
 
 
 @SCENARIOS.add("broker-wiped", needs_broker=TOPOLOGY)
@@ -123,14 +135,18 @@ async def _repair(harness: Harness, lost: Sequence[str], consumers: Sequence[str
             f" ({len(listed)} listed, {in_flight} in flight, {unknown} unknown{reasons})",
             listed == expected,
         )
-        await operations.repair(report).apply(actor="lab")
-        harness.check_consumer_order = True
-        harness.start_recovery()
-        await harness.restore()
-        await harness.drain()
-        report = await operations.reconcile()
-        handled = {balance.handled for balance in report.consumers}
-        harness.check("after the repair, all are handled", handled == {report.sent})
+        await _recover(harness, operations, report)
+
+
+async def _recover(harness: Harness, operations: Operations, report: Reconciliation) -> None:
+    await operations.repair(report).apply(actor="lab")
+    harness.check_consumer_order = True
+    harness.start_recovery()
+    await harness.restore()
+    await harness.drain()
+    report = await operations.reconcile()
+    handled = {balance.handled for balance in report.consumers}
+    harness.check("after the repair, all are handled", handled == {report.sent})
 
 
 @asynccontextmanager
