@@ -220,7 +220,8 @@ def upgrade(month, tmp_path):
     for service in SERVICES:
         (revisions(deployment.source, service) / "0003_postroom.py").write_text(UPGRADE)
     stopped = [each for each in deployment.processes if each not in deployment.of("shop")]
-    with month.incident(f"upgrade from {LAST_RELEASE.name}", [], also=CONSEQUENCES):
+    also = (*CONSEQUENCES, "NotMonitored")  # the monitors stop too
+    with month.incident(f"upgrade from {LAST_RELEASE.name}", [], also=also):
         deployment.stop(stopped)
         deployment.run_jobs()
         deployment.start(stopped)
@@ -429,6 +430,7 @@ def check_connections(month):
 
         def is_idle(process=process, expected_own=expected_own, max_pooled=max_pooled):
             own, pooled = month.connections(process)
+            print(f"{process.log.stem}: {own} own connections, {pooled} pooled")
             return own == expected_own and pooled <= max_pooled
 
         # A scrape or a prune may open a spare connection, which closes after 3 seconds.
