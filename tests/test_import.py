@@ -56,7 +56,7 @@ def test_the_import_loads_only_what_declarations_need():
     loaded = modules_after("from postroom import Postroom")
 
     assert [name for name in loaded if name.startswith(ONLY_FOR_RUNNING)] == []
-    assert len(loaded) <= 85
+    assert len(loaded) <= 87
 
 
 async def test_deferring_a_task_loads_no_consumer_relay_or_other_database(tmp_path):
@@ -67,7 +67,7 @@ async def test_deferring_a_task_loads_no_consumer_relay_or_other_database(tmp_pa
     loaded = modules_after(DEFERS_A_TASK, tmp_path)
 
     assert [name for name in loaded if name.startswith(ONLY_FOR_RUNNING + other_stores)] == []
-    assert len(loaded) <= 218
+    assert len(loaded) <= 222
 
 
 def test_opening_an_application_loads_its_relay_and_consumers():
@@ -132,7 +132,7 @@ def test_each_name_of_the_reference_has_a_signature():
 @pytest.mark.parametrize(
     ("library", "module"),
     [
-        ("sqlalchemy", "postroom.sessions.database"),
+        ("sqlalchemy", "postroom.app.engine.database"),
         ("django", "postroom.integrations.django"),
         ("redis", "postroom.brokers.redis"),
         ("pymssql._mssql", "postroom.stores.mssql.store"),

@@ -6,7 +6,6 @@ from typing import TYPE_CHECKING
 from postroom._internal.lazy import lazy_exports
 from postroom.app import Postroom
 from postroom.broker import Source
-from postroom.chain import chain_headers
 from postroom.consumer import (
     AsyncBatchContext,
     AsyncCallContext,
@@ -21,6 +20,7 @@ from postroom.consumer import (
 )
 from postroom.errors import PostroomError
 from postroom.message import Codec, Entry, Limits, Message, State, message, upcast
+from postroom.message.chain import chain_headers
 from postroom.outbox import (
     BoundOutbox,
     Outbox,
@@ -29,9 +29,9 @@ from postroom.outbox import (
     SyncOutbox,
     SyncOutboxPort,
 )
+from postroom.policies.retry import Backoff, RetryAfter, RetryPolicy
+from postroom.policies.route import Route, Routes
 from postroom.relay import RelayOptions
-from postroom.retry import Backoff, RetryAfter, RetryPolicy
-from postroom.route import Route, Routes
 from postroom.settings import Settings
 from postroom.store import Query
 from postroom.tasks import Task

@@ -20,7 +20,7 @@ from postroom._internal.settings_reader import flag, size, suggestion
 from postroom.broker import Broker
 from postroom.brokers.security import check_security
 from postroom.errors import SettingsError
-from postroom.route import DEFAULT_BROKER
+from postroom.policies.route import DEFAULT_BROKER
 from postroom.settings import Settings
 from postroom.store import Store
 from postroom.stores.passwords import UrlWithLogin

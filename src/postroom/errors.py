@@ -9,7 +9,7 @@ PostroomError
 ├── CodecUnavailable            a codec cannot reach its server, such as a schema registry
 ├── HandlerNeverEnded           the process died on every start of the handler
 ├── HandlerTimeout              the handler ran longer than its timeout
-├── RetryAfter                  raised by a handler to delay its retry; in `postroom.retry`
+├── RetryAfter                  raised by a handler to delay its retry; in `postroom`
 ├── UnknownType                 the consumer has no handler for this type or revision
 ├── StoreError
 │   ├── StoreUnavailable        down, locked or read-only: wait and try again
@@ -36,7 +36,7 @@ PostroomError
 
 from collections.abc import Sequence
 
-from postroom._printable import printable
+from postroom._internal.printable import printable
 
 
 class PostroomError(Exception):

@@ -19,9 +19,13 @@ from postroom.connections import (
 )
 from postroom.connections.at_once import AtOnce, Awaited, at_once
 from postroom.connections.await_check import must_await
-from postroom.connections.commit_guard import CommitGuard, guard_transaction, mark_and_guard
 from postroom.connections.detect import SUPPRESSED, raises_commit_errors
-from postroom.connections.interrupts import discard_if_wrong_server
+from postroom.connections.handlers.commit_guard import (
+    CommitGuard,
+    guard_transaction,
+    mark_and_guard,
+)
+from postroom.connections.handlers.interrupts import discard_if_wrong_server
 from postroom.connections.transaction import JoinedTransaction, join, join_async
 from postroom.errors import StoreUnavailable
 from postroom.message import Message

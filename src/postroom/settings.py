@@ -37,9 +37,9 @@ from postroom._internal.settings_reader import (
 )
 from postroom.errors import SettingsError
 from postroom.message import Limits
+from postroom.policies.retry import RetryPolicy
+from postroom.policies.route import DEFAULT_BROKER, Route, Routes
 from postroom.relay import RelayOptions
-from postroom.retry import RetryPolicy
-from postroom.route import DEFAULT_BROKER, Route, Routes
 
 __all__ = [
     "Discovery",

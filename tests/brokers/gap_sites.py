@@ -29,7 +29,7 @@ from postroom.consumer.derived import introduce_consumer
 from postroom.observe import metrics
 from postroom.operations import Operations
 from postroom.operations.status.gauges import gauges_of
-from postroom.retry import Backoff
+from postroom.policies.retry import Backoff
 from postroom.settings import HealthOptions, Settings
 from postroom.stores.memory import MemoryStore
 from tests.brokers.kafka.fixtures import SESSION, committed, make_topic, set_topic

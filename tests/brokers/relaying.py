@@ -6,9 +6,9 @@ from datetime import timedelta
 
 from postroom import events
 from postroom.message import State
+from postroom.policies.retry import Backoff, RetryPolicy
+from postroom.policies.route import Route, Routes
 from postroom.relay import Relay, RelayBroker, RelayOptions
-from postroom.retry import Backoff, RetryPolicy
-from postroom.route import Route, Routes
 from postroom.store import Query
 from postroom.stores.memory import MemoryStore
 

@@ -12,7 +12,7 @@ from postroom.brokers.memory import MemoryBroker
 from postroom.consumer.records import Recorder
 from postroom.message import State
 from postroom.operations import Operations
-from postroom.retry import RetryPolicy
+from postroom.policies.retry import RetryPolicy
 from postroom.store import Query
 from postroom.stores.memory import MemoryStore
 from postroom.testing.clock import ManualClock

@@ -4,7 +4,6 @@ from typing import Any
 
 import pytest
 
-from postroom._cloudevents import event_of
 from postroom.brokers.kafka import mapping as kafka
 from postroom.brokers.nats import mapping as nats
 from postroom.brokers.rabbitmq import frames
@@ -12,7 +11,8 @@ from postroom.brokers.rabbitmq import mapping as rabbitmq
 from postroom.brokers.redis import mapping as redis
 from postroom.errors import SettingsError
 from postroom.message import Message
-from postroom.route import Route
+from postroom.message.cloudevents import event_of
+from postroom.policies.route import Route
 from postroom.settings import Settings
 
 EVENT = event_of(

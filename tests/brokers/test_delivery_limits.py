@@ -21,7 +21,7 @@ from postroom.consumer.receiving.held import HeldDeliveries
 from postroom.drivers import open_broker
 from postroom.lab.servers import rabbitmq
 from postroom.message import Message
-from postroom.retry import Backoff
+from postroom.policies.retry import Backoff
 from postroom.store import inbox_route
 from postroom.stores.sqlite import SqliteStore
 from tests.brokers.kafka.fixtures import make_topic, put

@@ -18,7 +18,7 @@ from postroom.brokers.nats import NatsBroker
 from postroom.errors import StoreUnavailable
 from postroom.operations import Operations
 from postroom.operations.notices import counted
-from postroom.retry import Backoff, RetryPolicy
+from postroom.policies.retry import Backoff, RetryPolicy
 from postroom.settings import Settings
 from postroom.stores.memory import MemoryStore
 from tests.brokers.kafka.fixtures import committed, make_topic

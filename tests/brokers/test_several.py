@@ -15,9 +15,9 @@ from postroom.app import Postroom
 from postroom.connections import sqlite3_transactions
 from postroom.lab.servers.proxy import Proxy
 from postroom.message import Message, State
+from postroom.policies.retry import Backoff
+from postroom.policies.route import Route
 from postroom.relay import RelayOptions
-from postroom.retry import Backoff
-from postroom.route import Route
 from postroom.settings import Settings
 from postroom.store import Query
 from tests.brokers.kafka.fixtures import ids, make_topic

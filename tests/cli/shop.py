@@ -23,7 +23,7 @@ from postroom.cli.main import app
 from postroom.connections import run, sqlite3_transactions
 from postroom.message import Message, State
 from postroom.outbox import SyncOutbox
-from postroom.route import Routes
+from postroom.policies.route import Routes
 from postroom.settings import Settings
 from postroom.store import Kept
 from postroom.stores.sqlite import SqliteStore

@@ -45,7 +45,7 @@ SHIPPING = dedent('''
     from postroom.connections import sqlite3_transactions
     from postroom.consumer import Consumer, Context
     from postroom.message import message
-    from postroom.retry import RetryPolicy
+    from postroom.policies.retry import RetryPolicy
     from postroom.stores.sqlite import SqliteStore
 
     FAILING = "failing"

@@ -19,12 +19,12 @@ from postroom import (
     events,
     message,
 )
-from postroom._observers import Observers
 from postroom.connections import sqlite3_transactions
 from postroom.consumer.receiving.checks import SubscriptionChecks, split_keys
 from postroom.drivers import open_broker
 from postroom.errors import StoreError
-from postroom.route import Route, Routes
+from postroom.events.observers import Observers
+from postroom.policies.route import Route, Routes
 from postroom.store import Query
 from postroom.stores.sqlite import SqliteStore
 from tests.support import servers

@@ -10,10 +10,10 @@ import psutil
 import pytest
 
 from postroom import Message, Postroom, Settings, events
-from postroom._observers import Observers
 from postroom.cli import worker_limits
 from postroom.cli.worker_limits import WorkerLimits
 from postroom.cli.worker_process import Parent
+from postroom.events.observers import Observers
 from postroom.outboxes import Outboxes
 from postroom.process import replacement
 from postroom.process.replacement import effective_grace, replaceable, request_replacement

@@ -12,10 +12,10 @@ from google.protobuf.descriptor_pb2 import FieldDescriptorProto
 
 import postroom
 from postroom import Message, message, upcast
-from postroom._derived_ids import DerivedIds
 from postroom.codecs import decode, decoding, encode, serializers
 from postroom.codecs.encoding import encode_to
 from postroom.errors import InvalidMessage, SettingsError, Undecodable
+from postroom.message.derived_ids import DerivedIds
 from tests.support.protobuf import protobuf_class
 
 Paid = protobuf_class("codecs.Paid", order_id=str, cents=int)

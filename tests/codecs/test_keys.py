@@ -12,11 +12,11 @@ from confluent_kafka.schema_registry.avro import AvroDeserializer, AvroSerialize
 
 from postroom import Codec, Message, Postroom, Settings, message
 from postroom.brokers.kafka import mapping as kafka
-from postroom.chain import caused_by
 from postroom.codecs import encode
 from postroom.codecs.custom import decode_key
 from postroom.codecs.keys import is_spelling_of, key_text
 from postroom.errors import InvalidMessage
+from postroom.message.chain import caused_by
 
 Word = StrEnum("Word", {"A": "a"})
 MixedWord = Enum("MixedWord", {"A": "a"}, type=str)

@@ -12,9 +12,9 @@ import pydantic
 import pytest
 
 from postroom import Message, message
-from postroom._derived_ids import DerivedIds
 from postroom.codecs.encoding import encode_to
 from postroom.codecs.stable_content import with_sorted_sets
+from postroom.message.derived_ids import DerivedIds
 from tests.support.protobuf import protobuf_class
 
 PROGRAM = """
@@ -25,7 +25,7 @@ import pydantic
 from google.protobuf import any_pb2, struct_pb2
 
 from postroom import Codec, Message, message
-from postroom._derived_ids import DerivedIds
+from postroom.message.derived_ids import DerivedIds
 from postroom.codecs.encoding import encode_to
 
 Color = enum.Enum("Color", {name: name for name in "abcdefgh"})

@@ -4,9 +4,9 @@ import json
 from dataclasses import replace
 
 from postroom import Postroom, Settings
-from postroom import _gap_log as gap_log
 from postroom.broker import Gap
 from postroom.brokers.memory import MemoryBroker
+from postroom.store import gap_log
 from tests.compat import data
 from tests.support.waiting import until
 

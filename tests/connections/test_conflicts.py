@@ -5,8 +5,8 @@ from collections.abc import Awaitable, Callable
 
 import pytest
 
-from postroom.connections.conflicts import persistently_async
-from postroom.connections.outages import conflict, outage
+from postroom.connections.failures.conflicts import persistently_async
+from postroom.connections.failures.outages import conflict, outage
 from postroom.store.statement import Statement
 from postroom.testing.clock import ManualClock
 from tests.connections.conftest import SERVERS

@@ -15,18 +15,13 @@ import sqlalchemy as sa
 from sqlalchemy.ext.asyncio import create_async_engine
 
 from postroom.connections import asyncpg as ours
-from postroom.connections import (
-    asyncpg_transactions,
-    await_check,
-    django_state,
-    interrupts,
-    mysql,
-    sqlalchemy,
-    tenants,
-)
-from postroom.connections import django as on_django
+from postroom.connections import asyncpg_transactions, await_check, mysql, tenants
+from postroom.connections.django import client as on_django
+from postroom.connections.django import state as django_state
+from postroom.connections.handlers import interrupts
+from postroom.connections.sqlalchemy import client as sqlalchemy
+from postroom.connections.sqlalchemy.uncommitted import UsedSessions, current_worker, has_finished
 from postroom.errors import PutRefused
-from postroom.sessions.uncommitted import UsedSessions, current_worker, has_finished
 from postroom.store.failover import OtherServerError
 from postroom.stores.mysql import connection as mysql_store
 from postroom.stores.postgresql.home import tolerate_unreadable_home

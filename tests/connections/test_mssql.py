@@ -8,13 +8,14 @@ import sqlalchemy as sa
 from pymssql import _mssql
 
 from postroom import Inbox, Message, SyncOutbox
-from postroom.connections import mssql, mssql_errors, require_transaction, run
+from postroom.connections import mssql, require_transaction, run
 from postroom.connections.at_once import at_once
-from postroom.connections.commit_guard import guard_transaction
 from postroom.connections.detect import client_name
-from postroom.connections.outages import conflict, disk_full, outage, wrong_server
-from postroom.connections.redaction import error_text
-from postroom.connections.sqlstates import is_transient
+from postroom.connections.failures import mssql_errors
+from postroom.connections.failures.outages import conflict, disk_full, outage, wrong_server
+from postroom.connections.failures.redaction import error_text
+from postroom.connections.failures.sqlstates import is_transient
+from postroom.connections.handlers.commit_guard import guard_transaction
 from postroom.connections.transaction import join
 from postroom.errors import NoTransaction, PutRefused, SettingsError
 from postroom.store.statement import Statement

@@ -14,9 +14,9 @@ import sqlalchemy as sa
 from postroom import Inbox, Message, Outbox, SyncOutbox
 from postroom.connections import mysql_transactions
 from postroom.connections.at_once import Awaited
-from postroom.connections.outages import code_of, conflict, disk_full, outage, wrong_server
-from postroom.connections.redaction import error_text
-from postroom.connections.sqlstates import is_transient
+from postroom.connections.failures.outages import code_of, conflict, disk_full, outage, wrong_server
+from postroom.connections.failures.redaction import error_text
+from postroom.connections.failures.sqlstates import is_transient
 from postroom.errors import NoTransaction, PutRefused, SettingsError
 from postroom.store.statement import Statement
 from postroom.stores.mysql import MysqlStore

@@ -14,7 +14,7 @@ from sqlalchemy.ext.asyncio import create_async_engine
 from sqlalchemy.orm import Session
 
 from postroom.connections import aiosqlite_transactions, sqlite3_transactions
-from postroom.connections.outages import disk_full, outage
+from postroom.connections.failures.outages import disk_full, outage
 from postroom.errors import InvalidMessage, StoreUnavailable
 from postroom.stores.sqlite.errors import translate
 

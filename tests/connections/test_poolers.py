@@ -10,7 +10,7 @@ from sqlalchemy import text
 from sqlalchemy.ext.asyncio import create_async_engine
 
 from postroom import Postroom
-from postroom.connections.outages import outage
+from postroom.connections.failures.outages import outage
 from postroom.events import ConsumerPaused, HandlerFailed
 from tests.stores.conftest import sandbox  # noqa: F401 - a fixture
 from tests.stores.pgbouncer import pooled

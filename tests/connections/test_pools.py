@@ -10,7 +10,7 @@ import pytest
 import sqlalchemy as sa
 
 from postroom.connections import asyncpg_transactions, psycopg_transactions
-from postroom.connections.outages import outage
+from postroom.connections.failures.outages import outage
 from postroom.errors import StoreUnavailable
 from postroom.lab.servers.proxy import Proxy
 from tests.connections.conftest import SERVERS

@@ -22,7 +22,7 @@ from postroom.connections import (
     psycopg_transactions,
     require_transaction_async,
 )
-from postroom.connections.outages import conflict, outage
+from postroom.connections.failures.outages import conflict, outage
 from postroom.errors import NoTransaction, StoreUnavailable
 from postroom.lab.servers.postgresql import free_port
 from postroom.lab.servers.proxy import Proxy
@@ -447,7 +447,7 @@ async def test_a_connection_limit_is_named(url_at_its_limit: str, library: str) 
 def test_a_connection_limit_is_named_behind_the_timeout_of_a_pool(
     url_at_its_limit: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("postroom.connections.logins._pool_log.rejected_until", 0)
+    monkeypatch.setattr("postroom.connections.failures.logins._pool_log.rejected_until", 0)
     outage(psycopg_pool.PoolTimeout())  # starts watching
     reasons = []
 

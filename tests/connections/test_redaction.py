@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 
 from postroom import events
-from postroom.connections.redaction import error_text, redact_error
+from postroom.connections.failures.redaction import error_text, redact_error
 from postroom.consumer.failures import reason_of
 from postroom.message import Message
 from postroom.observe.logs import LogObserver, handler

@@ -22,7 +22,7 @@ from sqlalchemy.orm import (
 )
 
 from postroom import Outbox, SyncOutbox, message
-from postroom.connections.outages import outage
+from postroom.connections.failures.outages import outage
 from postroom.connections.sqlalchemy import begin_immediately
 from postroom.errors import NoTransaction, PutRefused
 from postroom.stores.sqlite import SqliteStore

@@ -12,8 +12,8 @@ import sqlalchemy as sa
 from sqlalchemy.orm import Session, registry
 
 from postroom import Inbox, Message, SyncOutbox
-from postroom.connections import outages
-from postroom.connections.sqlstates import is_transient
+from postroom.connections.failures import outages
+from postroom.connections.failures.sqlstates import is_transient
 from postroom.errors import NoTransaction, StoreUnavailable
 from postroom.stores.connecting import as_connection_error
 from tests.connections.mysql import SERVERS, lose_deadlock, mysql_place

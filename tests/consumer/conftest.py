@@ -23,7 +23,7 @@ from postroom.connections.sqlalchemy import begin_immediately
 from postroom.consumer import Consumer
 from postroom.events import Event
 from postroom.message import Message, message
-from postroom.retry import Backoff, RetryPolicy
+from postroom.policies.retry import Backoff, RetryPolicy
 from postroom.store import Store
 from postroom.store.statement import Statement
 from postroom.stores.sqlite import SqliteStore

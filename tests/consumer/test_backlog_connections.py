@@ -17,9 +17,9 @@ from sqlalchemy import orm
 from postroom import Consumer, Message, events
 from postroom.brokers.memory import MemoryBroker
 from postroom.connections import asyncpg_transactions, run
-from postroom.connections import sqlalchemy_sessions as sessions
+from postroom.connections.sqlalchemy import sessions
 from postroom.consumer.attempts.classification import FailureClassifier
-from postroom.retry import Backoff, RetryPolicy
+from postroom.policies.retry import Backoff, RetryPolicy
 from postroom.store import Kept
 from tests.consumer.postgresql import CHANGE_SESSION, SESSION_STATE
 from tests.stores.pgbouncer import pooled

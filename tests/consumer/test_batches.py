@@ -20,7 +20,7 @@ from postroom.consumer import AsyncBatchContext, BatchContext, Consumer
 from postroom.consumer.attempts.batches import BatchItem, invocations
 from postroom.consumer.handler_functions import BatchHandler
 from postroom.message import Message
-from postroom.retry import Backoff, RetryPolicy
+from postroom.policies.retry import Backoff, RetryPolicy
 from postroom.store.statement import Statement
 from tests.consumer.conftest import (
     Billing,

@@ -16,7 +16,7 @@ from postroom.errors import NoTransaction, SettingsError, StoreUnavailable
 from postroom.inbox import Inbox
 from postroom.message import Message
 from postroom.operations import Operations
-from postroom.route import local_type
+from postroom.policies.route import local_type
 from postroom.settings import Settings
 from postroom.stores.memory import MemoryStore
 from postroom.testing.harness import Harness

@@ -12,7 +12,7 @@ import sqlalchemy
 
 from postroom import RetryAfter, events
 from postroom.connections import aiosqlite_transactions, run, run_async, sqlite3_transactions
-from postroom.connections.sqlalchemy_sessions import sync_target
+from postroom.connections.sqlalchemy.sessions import sync_target
 from postroom.consumer import IgnoreStale, Mode, ParkGaps
 from postroom.errors import NoTransaction
 from postroom.inbox import Inbox

@@ -8,13 +8,13 @@ import pytest
 from celery import Celery
 
 from postroom import Message, Postroom, SyncOutbox, events
-from postroom._derived_ids import DerivedIds
 from postroom.connections import run, sqlite3_transactions
 from postroom.consumer.handlers import Handlers
 from postroom.errors import PutRefused
 from postroom.integrations.celery import CeleryOutbox
 from postroom.integrations.sqlalchemy import SessionOutbox
 from postroom.message import State, made_at
+from postroom.message.derived_ids import DerivedIds
 from postroom.store import Addressed, Query
 from postroom.webhooks import WebhookSender
 from tests.consumer.conftest import Invoiced, OrderPlaced, _message, billing_on

@@ -37,7 +37,7 @@ from postroom.desk.desk import Desk
 from postroom.errors import SettingsError, Undecodable, UnknownType
 from postroom.message import new_id_text
 from postroom.operations import Operations, Selection
-from postroom.route import Routes
+from postroom.policies.route import Routes
 from postroom.testing.delivering import deliver
 from postroom.testing.handler_check import check_handler_async
 from tests.consumer.conftest import SHORT, numbers

@@ -14,7 +14,7 @@ from postroom.connections import run
 from postroom.drivers import open_broker
 from postroom.errors import BrokerUnavailable
 from postroom.observe.health import Health
-from postroom.route import Route, Routes
+from postroom.policies.route import Route, Routes
 from postroom.store import inbox_route
 from postroom.store.lane import lane_of
 from postroom.store.statement import Statement

@@ -12,7 +12,7 @@ import pytest
 
 from postroom import Inbox, events
 from postroom.connections import run, run_async
-from postroom.connections.outages import conflict
+from postroom.connections.failures.outages import conflict
 from postroom.errors import NoTransaction
 from postroom.store.statement import Statement
 from tests.consumer.conftest import OrderPlaced, _message

@@ -16,7 +16,7 @@ from postroom.connections import sqlite3_transactions
 from postroom.consumer import Consumer, Context
 from postroom.events import Event
 from postroom.message import message
-from postroom.retry import Backoff, RetryPolicy
+from postroom.policies.retry import Backoff, RetryPolicy
 from postroom.stores.sqlite import SqliteStore
 
 

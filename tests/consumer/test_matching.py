@@ -14,7 +14,7 @@ from postroom.consumer.receiving.checks import unsupported_names
 from postroom.consumer.receiving.identifier import Identifier
 from postroom.errors import SettingsError, UnknownType
 from postroom.message import State
-from postroom.retry import Backoff, RetryPolicy
+from postroom.policies.retry import Backoff, RetryPolicy
 from postroom.store import Query, inbox_route
 from tests.support.protobuf import protobuf_class
 from tests.support.waiting import until

@@ -8,7 +8,7 @@ import pytest
 from postroom import Consumer, events
 from postroom.errors import SettingsError
 from postroom.outbox import SyncOutbox
-from postroom.route import Route, Routes
+from postroom.policies.route import Route, Routes
 from postroom.store import Query
 from tests.consumer.conftest import Billing, OrderPlaced, numbers
 from tests.support.consuming import QUICK

@@ -19,7 +19,7 @@ from postroom import events
 from postroom.brokers.sqlite import EmbeddedBroker
 from postroom.connections import sqlite3_transactions
 from postroom.errors import SchemaMismatch, StoreUnavailable
-from postroom.retry import Backoff
+from postroom.policies.retry import Backoff
 from tests.consumer.conftest import Billing, OrderPlaced, _message
 from tests.support.consuming import FlakyDelivery
 

@@ -15,7 +15,7 @@ from postroom import Consumer, Context, Postroom, RetryPolicy, Settings, events
 from postroom.connections.sqlalchemy import begin_immediately
 from postroom.consumer import Result
 from postroom.integrations.flask import FlaskPostroom
-from postroom.sessions.outbox import SessionOutbox
+from postroom.outbox.sessions import SessionOutbox
 from postroom.testing.delivering import deliver
 from postroom.testing.harness import Harness
 from tests.consumer.conftest import Invoiced, OrderPlaced, _message

@@ -7,7 +7,7 @@ import sqlalchemy as sa
 from psycopg import sql
 
 from postroom import events
-from postroom.connections.session_state import may_change_session
+from postroom.connections.handlers.session_state import may_change_session
 from postroom.testing.delivering import deliver
 from tests.connections.mysql import on_servers, result
 from tests.consumer import mysql

@@ -10,14 +10,14 @@ from unittest.mock import AsyncMock
 import pytest
 
 from postroom import events
-from postroom._observers import Observers
 from postroom.consumer.attempts.active import ActiveTasks
 from postroom.consumer.receiving.ack import Acknowledger
 from postroom.consumer.receiving.delivery import StoreFirstWriter
 from postroom.consumer.transactions.database import ConsumerDatabase
 from postroom.errors import DeliveryLost, StoreUnavailable
+from postroom.events.observers import Observers
 from postroom.message import State
-from postroom.retry import Backoff, RetryPolicy
+from postroom.policies.retry import Backoff, RetryPolicy
 from postroom.store import Query
 from tests.consumer.conftest import Billing, OrderPlaced, _message, numbers
 from tests.support.consuming import QUICK, Invoked, failing, rows

@@ -7,7 +7,7 @@ from datetime import timedelta
 import pytest
 
 from postroom.consumer import Consumer
-from postroom.retry import RetryAfter
+from postroom.policies.retry import RetryAfter
 from postroom.stores.postgresql import listener, settling
 from postroom.stores.postgresql.transaction import Transaction
 from tests.consumer.conftest import OrderPlaced

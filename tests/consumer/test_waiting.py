@@ -12,7 +12,7 @@ from postroom import Consumer, Message
 from postroom.broker import HasBacklog
 from postroom.brokers.memory import MemoryBroker
 from postroom.consumer import ParkGaps
-from postroom.route import Route, Routes
+from postroom.policies.route import Route, Routes
 from postroom.store import Addressed
 from postroom.stores.memory import MemoryStore
 from tests.sweep.loop import LoopClock, virtual_time

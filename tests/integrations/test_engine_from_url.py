@@ -13,10 +13,10 @@ from sqlalchemy.exc import OperationalError
 from sqlalchemy.util import greenlet_spawn
 
 from postroom import Postroom
+from postroom.app.engine.liveness import _descriptor
 from postroom.app.wiring import resources_of
-from postroom.connections.logins import connect_failure
+from postroom.connections.failures.logins import connect_failure
 from postroom.errors import SettingsError
-from postroom.sessions.liveness import _descriptor
 from tests.support import mysql
 from tests.support.engines import engine_query
 from tests.support.servers import client as import_client
@@ -238,9 +238,9 @@ async def test_a_connection_that_mysql_has_ended_is_replaced(mysql_url, server):
 @pytest.mark.parametrize("has_socket", [True, False])
 async def test_only_an_idle_connection_costs_a_round_trip(postgresql_url, has_socket, monkeypatch):
     clock = Mock(return_value=0)
-    monkeypatch.setattr("postroom.sessions.liveness.time", Mock(monotonic=clock))
+    monkeypatch.setattr("postroom.app.engine.liveness.time", Mock(monotonic=clock))
     if not has_socket:  # a client has renamed a private attribute
-        monkeypatch.setattr("postroom.sessions.liveness._descriptor", lambda _: None)
+        monkeypatch.setattr("postroom.app.engine.liveness._descriptor", lambda _: None)
     async with engine_query(postgresql_url) as scalar:
         ping = scalar.engine.dialect.do_ping = Mock(wraps=scalar.engine.dialect.do_ping)
         first = await scalar("select pg_backend_pid()")

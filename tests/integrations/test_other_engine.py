@@ -6,7 +6,7 @@ from sqlalchemy import create_engine
 from sqlalchemy.ext.asyncio import AsyncSession, create_async_engine
 from sqlalchemy.orm import Session, registry
 
-from postroom.sessions.uncommitted import UsedSessions
+from postroom.connections.sqlalchemy.uncommitted import UsedSessions
 
 
 class Model(sqlmodel.SQLModel, registry=registry()):

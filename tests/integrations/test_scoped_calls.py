@@ -8,7 +8,7 @@ from sqlalchemy.ext.asyncio import async_scoped_session, async_sessionmaker
 from sqlalchemy.orm import scoped_session, sessionmaker
 
 from postroom import Consumer, Postroom, Route, events
-from postroom.connections.tracked_threads import TrackingExecutor
+from postroom.connections.handlers.tracked_threads import TrackingExecutor
 from tests.integrations.conftest import Changed, Order, OrderPlaced
 from tests.support.engines import (
     engine,  # noqa: F401

@@ -13,12 +13,12 @@ from sqlalchemy.util import greenlet_spawn
 
 from postroom import Postroom
 from postroom._internal.logs import warn_once
-from postroom.connections.commit_guard import guard_transaction
+from postroom.connections.handlers.commit_guard import guard_transaction
 from postroom.connections.idle import handler_pools
 from postroom.connections.sqlalchemy import begin_immediately
+from postroom.connections.sqlalchemy.handler_scope import _sync_call
+from postroom.connections.sqlalchemy.uncommitted import UsedSessions
 from postroom.connections.transaction import join, join_async
-from postroom.sessions.handler_scope import _sync_call
-from postroom.sessions.uncommitted import UsedSessions
 from postroom.store.statement import Statement
 from postroom.stores.sqlite import SqliteStore
 from tests.integrations.conftest import SERVERS, TABLE, Order

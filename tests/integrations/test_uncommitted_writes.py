@@ -14,10 +14,10 @@ from sqlalchemy.util import greenlet_spawn
 
 from postroom import Message
 from postroom._internal.logs import warn_once
-from postroom.chain import caused_by
 from postroom.connections.await_check import AwaitCheck
-from postroom.sessions.handler_scope import call_sessions
-from postroom.sessions.uncommitted import UsedSessions
+from postroom.connections.sqlalchemy.handler_scope import call_sessions
+from postroom.connections.sqlalchemy.uncommitted import UsedSessions
+from postroom.message.chain import caused_by
 from tests.integrations.conftest import Order
 
 VALUES = "into orders (id, state, version) values"

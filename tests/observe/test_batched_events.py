@@ -8,8 +8,8 @@ import pytest
 from prometheus_client import CollectorRegistry
 
 from postroom import Message, events
-from postroom._observers import Observers, Subscribers, naming
 from postroom.cli.counters import EventCounter
+from postroom.events.observers import Observers, Subscribers, naming
 from postroom.message import Entry, State
 from postroom.observe.health import Health
 from postroom.observe.logs import LogObserver

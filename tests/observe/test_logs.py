@@ -11,7 +11,7 @@ from typing import Literal
 import pytest
 
 from postroom import events
-from postroom._observers import Observers
+from postroom.events.observers import Observers
 from postroom.message import Entry, Message, State
 from postroom.observe.logs import LogObserver, handler, name_of
 from postroom.store.lane import Lane

@@ -7,8 +7,8 @@ import pytest
 from prometheus_client import CollectorRegistry
 
 from postroom import Backoff, Postroom, RetryPolicy, Settings
-from postroom._observers import Observers
 from postroom.consumer.scheduler import Scheduler
+from postroom.events.observers import Observers
 from postroom.observe.health import Health
 from postroom.operations import Monitor, Operations
 from postroom.stores.memory import MemoryStore

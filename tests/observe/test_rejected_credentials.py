@@ -8,7 +8,7 @@ import asyncpg
 import pytest
 
 from postroom import Settings, events
-from postroom.connections.outages import outage
+from postroom.connections.failures.outages import outage
 from postroom.observe.health import Health
 from postroom.outboxes import Outboxes
 from postroom.testing.clock import ManualClock
@@ -125,7 +125,7 @@ def test_a_rejection_without_a_sqlstate(rejected_url, library):
 @pytest.mark.soak
 async def test_a_rejection_behind_the_timeout_of_a_pool(rejected_url, monkeypatch):
     pools = client("psycopg_pool")
-    monkeypatch.setattr("postroom.connections.logins._pool_log.rejected_until", 0)
+    monkeypatch.setattr("postroom.connections.failures.logins._pool_log.rejected_until", 0)
 
     def reports_rejection(pool):
         with pytest.raises(pools.PoolTimeout) as caught:

@@ -24,11 +24,11 @@ from postroom import (
     SyncOutbox,
     events,
 )
-from postroom.chain import caused_by
 from postroom.connections import aiosqlite_transactions, sqlite3_transactions
 from postroom.connections.sqlalchemy import begin_immediately
 from postroom.desk.desk import Desk
 from postroom.integrations.sqlalchemy import SessionOutbox
+from postroom.message.chain import caused_by
 from postroom.observe.logs import fields_of
 from postroom.stores.memory import MemoryStore
 from postroom.testing.clock import ManualClock

@@ -15,7 +15,7 @@ from postroom.consumer import ParkGaps
 from postroom.errors import InboxUnknown, InvalidOperation
 from postroom.message import new_id
 from postroom.operations import Operations, ReplayControl, Selection
-from postroom.retry import Backoff, RetryPolicy
+from postroom.policies.retry import Backoff, RetryPolicy
 from postroom.store import Kept, Query
 from postroom.store.outcome import Dead
 from postroom.testing.clock import ManualClock

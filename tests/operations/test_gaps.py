@@ -6,12 +6,12 @@ from datetime import UTC, datetime, timedelta
 import pytest
 
 from postroom import Consumer, Message, Postroom
-from postroom._gap_log import RECORDED, open_gaps, write_gap
 from postroom.broker import Gap
 from postroom.brokers.memory import MemoryBroker
 from postroom.errors import StoreError
 from postroom.operations import Operations
 from postroom.settings import Settings
+from postroom.store.gap_log import RECORDED, open_gaps, write_gap
 from postroom.stores.memory import MemoryStore
 from tests.support.waiting import until
 

@@ -12,8 +12,8 @@ from postroom.observe import metrics
 from postroom.operations import Operations
 from postroom.operations.status import health
 from postroom.operations.status.gauges import gauges_of
+from postroom.policies.route import Routes
 from postroom.relay import RelayOptions
-from postroom.route import Routes
 from postroom.store.outcome import Retry
 from postroom.stores.sqlite import SqliteStore
 from tests.operations.system import ACTOR, DAY

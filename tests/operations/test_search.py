@@ -10,7 +10,7 @@ from postroom.desk.desk import Desk
 from postroom.errors import InvalidOperation, MessageNotFound
 from postroom.events import Committed
 from postroom.operations import Operations, Search, Selection
-from postroom.retry import Backoff, RetryPolicy
+from postroom.policies.retry import Backoff, RetryPolicy
 from postroom.store import Kept
 from postroom.store.outcome import Dead, Retry
 from postroom.stores.postgresql import PostgresqlStore

@@ -10,8 +10,8 @@ from postroom.broker import Broker
 from postroom.errors import BrokerError
 from postroom.events import Event
 from postroom.message import Entry, Message
+from postroom.policies.route import Routes
 from postroom.relay import Relay, RelayBroker, RelayOptions, Step
-from postroom.route import Routes
 from postroom.store import Store
 from postroom.store.lane import Lane
 from postroom.store.outcome import Settled

@@ -9,10 +9,10 @@ from datetime import datetime
 from hypothesis import assume, given
 from hypothesis import strategies as st
 
-from postroom._cloudevents import OURS, Binding, event_of, understood
 from postroom.codecs import received
 from postroom.codecs.envelope import ENVELOPE, flaw
 from postroom.message import Message, new_id
+from postroom.message.cloudevents import OURS, Binding, event_of, understood
 
 TEXT = st.text(max_size=20)
 NAMES = st.sampled_from(

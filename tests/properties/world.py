@@ -10,9 +10,9 @@ from postroom.desk.desk import Desk
 from postroom.errors import StoreUnavailable
 from postroom.message import Entry, State
 from postroom.outbox import SyncOutbox
+from postroom.policies.retry import Backoff, RetryPolicy
+from postroom.policies.route import Route, Routes
 from postroom.relay import RelayOptions
-from postroom.retry import Backoff, RetryPolicy
-from postroom.route import Route, Routes
 from postroom.store import Query
 from postroom.testing.clock import ManualClock
 from postroom.testing.scripted import ScriptedBroker

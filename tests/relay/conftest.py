@@ -13,9 +13,9 @@ from postroom.connections import sqlite3_transactions
 from postroom.events import Event
 from postroom.message import Entry, Message, State
 from postroom.outbox import SyncOutbox
+from postroom.policies.retry import Backoff, RetryPolicy
+from postroom.policies.route import Route, Routes
 from postroom.relay import Relay, RelayOptions
-from postroom.retry import Backoff, RetryPolicy
-from postroom.route import Route, Routes
 from postroom.store import Query, Store
 from postroom.stores.memory import MemoryStore
 from postroom.stores.postgresql import PostgresqlStore

@@ -10,9 +10,9 @@ import pytest
 from postroom import events
 from postroom.errors import BrokerError
 from postroom.message import Message, State
+from postroom.policies.retry import Backoff, RetryPolicy
+from postroom.policies.route import Route
 from postroom.relay import Relay, RelayOptions
-from postroom.retry import Backoff, RetryPolicy
-from postroom.route import Route
 from postroom.testing.clock import ManualClock
 from postroom.testing.scripted import ScriptedBroker
 from tests.relay.conftest import Stage, note, notes, on_memory

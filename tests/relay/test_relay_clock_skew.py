@@ -5,8 +5,8 @@ from datetime import timedelta
 import pytest
 
 from postroom._internal.clock import SystemClock
-from postroom._observers import Observers
 from postroom.errors import StoreError
+from postroom.events.observers import Observers
 from postroom.relay import RelayOptions
 from postroom.relay.sweeper import Sweeper
 from postroom.stores.memory import MemoryStore

@@ -5,8 +5,8 @@ import pytest
 from postroom import Message
 from postroom.brokers.memory import MemoryBroker
 from postroom.errors import StoreUnavailable
+from postroom.policies.route import Route
 from postroom.relay import Relay, RelayOptions
-from postroom.route import Route
 from postroom.store import Addressed, Query
 from postroom.stores.memory import MemoryStore
 

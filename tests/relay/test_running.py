@@ -12,8 +12,8 @@ import pytest
 from postroom import events
 from postroom.errors import StoreUnavailable
 from postroom.message import State
+from postroom.policies.retry import Backoff
 from postroom.relay import Relay
-from postroom.retry import Backoff
 from postroom.store import Store
 from postroom.store.finding_work import WaitResult
 from postroom.stores.sqlite import SqliteStore

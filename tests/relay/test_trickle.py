@@ -8,9 +8,9 @@ import pytest
 
 from postroom import Message, Route
 from postroom._internal.clock import SystemClock
-from postroom._observers import Observers
 from postroom.brokers.memory import MemoryBroker
 from postroom.errors import RefusedForNow
+from postroom.events.observers import Observers
 from postroom.relay import RelayOptions
 from postroom.relay.dispatcher import Dispatcher
 from postroom.relay.leases import LaneLeases

@@ -13,7 +13,7 @@ from postroom import Postroom, events
 from postroom.drivers import open_store
 from postroom.errors import StoreUnavailable
 from postroom.operations.status.doctor import fix_for
-from postroom.retry import RetryPolicy
+from postroom.policies.retry import RetryPolicy
 from tests.stores.mysql.fixtures import script
 from tests.support import mysql, postgresql
 from tests.support.waiting import until

@@ -7,8 +7,8 @@ from uuid import uuid4
 import pytest
 from _pytest.mark import ParameterSet
 
+from postroom.policies.retry import Backoff
 from postroom.relay import RelayOptions
-from postroom.retry import Backoff
 from tests.brokers.redis.fixtures import forget
 from tests.support import nats, rabbitmq
 from tests.support.servers import nats_servers, needed, rabbitmq_servers, redis_servers

@@ -13,9 +13,9 @@ from postroom import Outboxes, Postroom, Settings, TenantConsumer
 from postroom.connections.at_once import at_once
 from postroom.consumer import Consumer, IgnoreStale, ParkGaps
 from postroom.message import message
+from postroom.policies.retry import Backoff, RetryAfter, RetryPolicy
+from postroom.policies.route import Route
 from postroom.relay import RelayOptions
-from postroom.retry import Backoff, RetryAfter, RetryPolicy
-from postroom.route import Route
 from postroom.store import inbox_route
 from tests.sweep.checker import LEASE, MAX_ATTEMPTS, NOTICE, PATIENCE, RETRY_AFTER
 from tests.sweep.faults import process

@@ -7,8 +7,8 @@ from contextlib import nullcontext
 from datetime import datetime, timedelta
 from unittest.mock import patch
 
-from postroom._derived_ids import REPROCESS
 from postroom.message import REPLAY, State, made_at
+from postroom.message.derived_ids import REPROCESS
 from postroom.store.outcome import Dead
 from tests.sweep.checker import MISSED_AFTER
 from tests.sweep.faults import process
@@ -27,7 +27,7 @@ def missing_ticks_early(plan):
     """Count a tick as missed after seconds, so that the faults of a history are long enough."""
     if plan.tasks is None:
         return nullcontext()
-    return patch("postroom.schedule.MISSED_AFTER", timedelta(seconds=MISSED_AFTER))
+    return patch("postroom.policies.schedule.MISSED_AFTER", timedelta(seconds=MISSED_AFTER))
 
 
 def _seconds(moment):

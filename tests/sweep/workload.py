@@ -16,9 +16,9 @@ from postroom.desk.desk import Desk
 from postroom.errors import BrokerError, StoreError
 from postroom.message import State, message
 from postroom.observe.health import Health
+from postroom.policies.retry import Backoff, RetryPolicy
+from postroom.policies.route import Route, Routes
 from postroom.relay import Relay
-from postroom.retry import Backoff, RetryPolicy
-from postroom.route import Route, Routes
 from postroom.store import Addressed, Query, inbox_route
 from tests.sweep.broker import FaultyBroker
 from tests.sweep.database import FaultyDatabase, intercepting

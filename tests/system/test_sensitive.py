@@ -12,11 +12,11 @@ from importlib import import_module
 import pytest
 
 from postroom import Message, Postroom, Settings
-from postroom.connections.redaction import redact_error
+from postroom.connections.failures.redaction import redact_error
 from postroom.consumer.failures import hide_if_sensitive, reason_of
 from postroom.errors import HandlerTimeout
 from postroom.message import SENSITIVE
-from postroom.retry import RetryAfter
+from postroom.policies.retry import RetryAfter
 from tests.cli.conftest import empty_shop, shop
 from tests.observe.tracing import traces
 from tests.web.visitor import LISTS, console_of, visiting

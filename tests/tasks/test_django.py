@@ -80,7 +80,7 @@ from unittest.mock import Mock, patch
 from asgiref.sync import sync_to_async
 from django.db import connections, transaction
 from django.test import TestCase
-from postroom._derived_ids import is_derived
+from postroom.message.derived_ids import is_derived
 from postroom.errors import SettingsError
 from postroom.integrations.django import consumer, declared_tasks, get_postroom, task
 from postroom.integrations.django.testing import drain, eager, outbox_events

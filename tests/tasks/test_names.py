@@ -10,10 +10,10 @@ from types import SimpleNamespace
 import pytest
 
 from postroom import Postroom, Query
-from postroom._observers import Observers
 from postroom.consumer.scheduler import Scheduler
 from postroom.consumer.task_lookup import is_declared_by
 from postroom.errors import SettingsError, UnknownType
+from postroom.events.observers import Observers
 from postroom.operations import Operations, Search, Selection
 from postroom.store.tasks import TICK
 from postroom.testing.harness import Harness

@@ -8,8 +8,8 @@ import pytest
 import sqlalchemy as sa
 
 from postroom import Postroom
-from postroom._derived_ids import follow_up_id
 from postroom.connections import separate_commits
+from postroom.message.derived_ids import follow_up_id
 from postroom.operations import Operations
 from tests.cli.conftest import postgresql  # noqa: F401
 from tests.support.tasks import TWICE, Shop, application, run_all

@@ -20,7 +20,7 @@ from sqlalchemy import event, text
 
 from postroom import Message, Postroom, RetryPolicy, Settings, State
 from postroom.cli.worker_limits import WorkerLimits
-from postroom.connections import tracked_threads
+from postroom.connections.handlers import tracked_threads
 from postroom.consumer.attempts import calls, stopping
 from postroom.consumer.attempts.handler_threads import HandlerEnded
 from postroom.operations import Operations

@@ -6,7 +6,7 @@ from itertools import islice, product, takewhile
 import pytest
 
 from postroom.errors import SettingsError
-from postroom.schedule import Schedule
+from postroom.policies.schedule import Schedule
 
 BERLIN = "Europe/Berlin"
 LORD_HOWE = "Australia/Lord_Howe"  # its clocks change by 30 minutes

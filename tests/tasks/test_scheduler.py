@@ -10,13 +10,13 @@ import pytest
 from rich.console import Console as Terminal
 
 from postroom import Postroom, Query, Settings
-from postroom._observers import Observers
 from postroom.cli.outbox_runs import consume_outbox
 from postroom.cli.run_until import RunUntil
 from postroom.cli.views.status import status_document, tables
 from postroom.consumer.scheduler import Scheduler
 from postroom.drivers import open_store
 from postroom.events import Warned
+from postroom.events.observers import Observers
 from postroom.operations import Operations
 from postroom.store.tasks import TICK
 from postroom.stores.memory import MemoryStore

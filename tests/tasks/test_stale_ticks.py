@@ -10,13 +10,13 @@ import httpx
 import pytest
 
 from postroom import Postroom, Query, RetryPolicy, Settings, State
-from postroom._observers import Observers
 from postroom.cli.views.status import status_document
 from postroom.consumer.scheduler import Scheduler
 from postroom.errors import InvalidOperation, StoreError
+from postroom.events.observers import Observers
 from postroom.inbox import Inbox
 from postroom.operations import Operations, Selection
-from postroom.retry import Backoff
+from postroom.policies.retry import Backoff
 from postroom.store import Kept, periodic_route
 from postroom.stores.memory import MemoryStore
 from postroom.testing.clock import ManualClock

@@ -17,7 +17,7 @@ from postroom.consumer.derived import gets_history, is_local
 from postroom.consumer.records import declared_record
 from postroom.errors import StoreError
 from postroom.message import Message
-from postroom.route import Route
+from postroom.policies.route import Route
 from postroom.store.consumers import SubscriptionRecord, consumer_record, covers
 
 _POLL_SECONDS = 1.0

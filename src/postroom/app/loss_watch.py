@@ -29,7 +29,7 @@ from postroom.desk.losses import Ledger, sent_pages
 from postroom.errors import BrokerError, StoreError, StoreUnavailable
 from postroom.events import Event, Subscribed
 from postroom.message import Message
-from postroom.route import DEFAULT_BROKER
+from postroom.policies.route import DEFAULT_BROKER
 from postroom.store import consumer_of, inbox_route
 from postroom.store.reconciling import LossCheck, SentRow
 

@@ -12,11 +12,11 @@ from datetime import datetime, timedelta
 from typing import Literal
 
 from postroom import events
-from postroom._observers import Observers
 from postroom.broker import Broker
 from postroom.checks.takeovers import awaited_move, awaited_return, older_code, takeovers
 from postroom.consumer import Consumer
 from postroom.errors import StoreError, StoreUnavailable
+from postroom.events.observers import Observers
 from postroom.relay.pauses import PauseState
 from postroom.store import MAX_PAUSE_REASON, Pause, Store, inbox_route, pauses_by_route
 from postroom.store.consumers import ConsumerRecord

@@ -29,9 +29,9 @@ from postroom.connections import (
     SqlalchemySession,
     SyncConnection,
 )
-from postroom.connections.call_scope import CallSessions, no_call_sessions, scope_of
 from postroom.connections.clients import is_awaited
 from postroom.connections.detect import unwrapped
+from postroom.connections.handlers.call_scope import CallSessions, no_call_sessions, scope_of
 from postroom.consumer import Consumer
 from postroom.consumer.handlers import Middleware
 from postroom.consumer.middleware import as_middleware
@@ -40,7 +40,7 @@ from postroom.errors import SettingsError
 from postroom.events import ConsumerPaused, Event, Observer, Stopping, Subscribed
 from postroom.message import Message
 from postroom.outbox import Outbox, QueuedMessages, SyncOutbox
-from postroom.route import Routes
+from postroom.policies.route import Routes
 from postroom.settings import (
     PREFIX,
     Settings,
@@ -184,9 +184,9 @@ class Postroom(DeclaresTasks):
 
         with importing_sqlalchemy():
             # This adds its listeners now, before other threads use sessions.
-            import postroom.sessions.app_outbox  # noqa: F401
-            from postroom.sessions.database import Database
-            from postroom.sessions.store_url import store_url
+            import postroom.outbox.app_sessions  # noqa: F401
+            from postroom.app.engine.database import Database
+            from postroom.app.engine.store_url import store_url
         database = Database(engine)
         if store is None:
             url = store_url(database.engine, store_options or {})
@@ -231,7 +231,7 @@ class Postroom(DeclaresTasks):
         from postroom.app.resources import importing_sqlalchemy
 
         with importing_sqlalchemy():
-            from postroom.sessions.database import engine_for
+            from postroom.app.engine.database import engine_for
         check_arguments(Postroom.from_url, SettingsError, engine_options=engine_options)
         engine, store_options = engine_for(url_text(url), engine_options or {})
         return cls.from_engine(
@@ -283,7 +283,7 @@ class Postroom(DeclaresTasks):
                 "begin() takes a session only with savepoint_commits=True; otherwise use "
                 "session.begin()"
             )
-        from postroom.sessions.savepoint_block import savepoint_block
+        from postroom.outbox.savepoint_block import savepoint_block
 
         return savepoint_block(unwrapped(session))
 

@@ -11,28 +11,28 @@ from itertools import count
 from typing import TYPE_CHECKING, Self
 from weakref import WeakKeyDictionary
 
-from postroom._observers import Observers, Subscribers, naming
 from postroom.broker import Broker, with_defaults
-from postroom.connections.sqlstates import is_transient
+from postroom.connections.failures.sqlstates import is_transient
 from postroom.connections.tenants import register_outbox
 from postroom.consumer import Consumer
 from postroom.consumer.derived import introduce_consumer, is_local
 from postroom.drivers import broker_of, file_of, store_of
 from postroom.errors import SettingsError, StoreUnavailable
 from postroom.events import Event, Observer, Warned
+from postroom.events.observers import Observers, Subscribers, naming
 from postroom.observe.failures import FailureRecorder
 from postroom.observe.health import Health
 from postroom.outbox import Outbox, SyncOutbox, put_count
-from postroom.retry import Backoff
-from postroom.route import DEFAULT_BROKER, Routes, introduce_routes
+from postroom.policies.retry import Backoff
+from postroom.policies.route import DEFAULT_BROKER, Routes, introduce_routes
 from postroom.settings import Settings, require_broker
 from postroom.store import Store
 
 if TYPE_CHECKING:
+    from postroom.app.engine.database import Database
     from postroom.checks.finding import Finding
     from postroom.desk.desk import Desk
-    from postroom.sessions.database import Database
-    from postroom.sessions.outbox import SessionOutbox
+    from postroom.outbox.sessions import SessionOutbox
 
 _OPEN_BACKOFF = Backoff(initial=timedelta(seconds=0.5), maximum=timedelta(seconds=10))
 
@@ -117,7 +117,7 @@ class Resources:
     def session_outbox(self) -> SessionOutbox:
         """Created on first use, because SQLAlchemy is an extra."""
         with importing_sqlalchemy():
-            from postroom.sessions.app_outbox import AppSessionOutbox  # noqa: PLC0415
+            from postroom.outbox.app_sessions import AppSessionOutbox  # noqa: PLC0415
         return AppSessionOutbox(self.store, routes=self.routes, limits=self.settings.limits)
 
     def require_database(self) -> Database:

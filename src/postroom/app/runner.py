@@ -7,7 +7,6 @@ from datetime import timedelta
 from functools import partial
 
 import postroom.consumer.runtime  # noqa: F401 - before a relay runs, which a later import would block
-from postroom._gap_log import accepted_losses
 from postroom._internal.tasks import cancel_until_done, task_group, unless_stopped
 from postroom.app.binding_gate import BindingGate
 from postroom.app.loss_watch import ROUND, LossWatch
@@ -29,12 +28,13 @@ from postroom.consumer import Consumer
 from postroom.consumer.derived import is_local
 from postroom.errors import StoreError, StoreUnavailable
 from postroom.outbox import put_count
+from postroom.policies.route import DEFAULT_BROKER
 from postroom.process.replacement import effective_grace, replaceable
 from postroom.process.signals import stopped_by_signals
 from postroom.process.watchdog import watching_loop
 from postroom.relay import Relay
 from postroom.relay.names import unique_name
-from postroom.route import DEFAULT_BROKER
+from postroom.store.gap_log import accepted_losses
 
 Run = Callable[[asyncio.Event], Coroutine[None, None, None]]
 """Works until the event is set."""

@@ -6,9 +6,9 @@ from datetime import datetime
 from typing import TYPE_CHECKING
 
 from postroom._internal.clock import nearest_moment
-from postroom.chain import OUTBOX
 from postroom.errors import RefusedForGood
 from postroom.message import FIELDS, NO_HEADERS, Message
+from postroom.message.chain import OUTBOX
 
 if TYPE_CHECKING:
     from postroom.broker_fields import Value

@@ -6,7 +6,7 @@ from datetime import datetime
 from postroom.broker import Broker, HasDeadLetters, QueueStatus
 from postroom.errors import BrokerError
 from postroom.message import State
-from postroom.route import Routes
+from postroom.policies.route import Routes
 from postroom.store import Query, Store, inbox_route
 
 _PENDING = tuple(state for state in State if state not in {State.SENT, State.DEAD})

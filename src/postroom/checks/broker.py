@@ -16,7 +16,7 @@ from postroom.consumer.derived import is_local
 from postroom.drivers import file_of, implicit_brokers
 from postroom.errors import BrokerUnavailable, ListingUnavailable, SettingsError
 from postroom.message import Limits, made_at
-from postroom.route import DEFAULT_BROKER, Routes
+from postroom.policies.route import DEFAULT_BROKER, Routes
 from postroom.settings import Retention, Settings, resolve_sqlite_url
 from postroom.store import Store
 

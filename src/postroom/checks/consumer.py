@@ -8,12 +8,11 @@ from dataclasses import replace
 from datetime import timedelta
 
 from postroom._internal.clock import span
-from postroom._observers import Observers
 from postroom.broker import Broker, with_defaults
 from postroom.checks.broker import broker_retention
 from postroom.checks.finding import Finding, from_driver
 from postroom.checks.store import old_dead
-from postroom.connections.outages import disk_full, outage
+from postroom.connections.failures.outages import disk_full, outage
 from postroom.consumer import Consumer
 from postroom.consumer.failures import reason_without_sql
 from postroom.consumer.receiving.checks import refusals, unsupported_names
@@ -28,6 +27,7 @@ from postroom.consumer.transactions.commit_check import CommitCheck
 from postroom.consumer.transactions.executor import Executor
 from postroom.errors import NoTransaction, PostroomError, StoreError, StoreUnavailable
 from postroom.events import Committed, Event
+from postroom.events.observers import Observers
 from postroom.settings import Retention
 from postroom.store import inbox_route
 

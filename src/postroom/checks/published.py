@@ -24,7 +24,7 @@ from postroom.checks.finding import Finding
 from postroom.desk.desk import Desk
 from postroom.errors import BrokerError, RefusedForNow
 from postroom.events import Observer, Warned
-from postroom.route import DEFAULT_BROKER, Routes
+from postroom.policies.route import DEFAULT_BROKER, Routes
 from postroom.store import Store
 from postroom.store.external import (
     OPT_OUT,

@@ -8,7 +8,7 @@ from postroom.broker import APPLY, Broker, HasTopology, TopologyPart, UsesExisti
 from postroom.checks.finding import CONSUMER_PATH, Finding
 from postroom.consumer import Consumer
 from postroom.message import Entry, State, declared_types
-from postroom.route import Route, Routes
+from postroom.policies.route import Route, Routes
 from postroom.store import Query, Store
 
 _ROWS_PER_STATE = 200

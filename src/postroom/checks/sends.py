@@ -10,7 +10,7 @@ from postroom.codecs.revisions import revision_of
 from postroom.codecs.serializers import codec_of
 from postroom.errors import PostroomError, SettingsError
 from postroom.message import Message, MessageType, message_type
-from postroom.route import Route, Routes
+from postroom.policies.route import Route, Routes
 from postroom.settings import Settings
 
 

@@ -15,7 +15,7 @@ from postroom.checks.finding import Finding, from_driver
 from postroom.desk.desk import longer_retentions
 from postroom.drivers import file_of
 from postroom.message import State
-from postroom.route import Routes
+from postroom.policies.route import Routes
 from postroom.settings import Retention
 from postroom.store import InboxStatus, Query, Store
 from postroom.store.external import ReplicationStatus, is_external

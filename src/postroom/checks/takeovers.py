@@ -20,7 +20,7 @@ from postroom.consumer import Consumer
 from postroom.consumer.derived import gets_history
 from postroom.consumer.records import last_run
 from postroom.errors import StoreError, UnknownType
-from postroom.route import retyped, type_title
+from postroom.policies.route import retyped, type_title
 from postroom.store import Store
 from postroom.store.consumers import NEVER, ConsumerRecord, SubscriptionRecord, covers
 from postroom.store.workers import Worker

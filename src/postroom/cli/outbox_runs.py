@@ -6,7 +6,6 @@ from dataclasses import replace
 from functools import partial
 
 from postroom import events
-from postroom._observers import Observers
 from postroom.app import Postroom
 from postroom.cli.counters import EventCounter
 from postroom.cli.exit_codes import CommandFailed, Exit
@@ -22,6 +21,7 @@ from postroom.cli.run_until import RunUntil
 from postroom.cli.serving import AllSubscribed, run_consumers, run_together
 from postroom.consumer import Consumer
 from postroom.consumer.scheduler import Scheduler
+from postroom.events.observers import Observers
 from postroom.operations.members import AnyConsumer, belonging_to, for_outbox
 from postroom.operations.status.draining import (
     Empty,

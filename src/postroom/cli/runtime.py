@@ -56,9 +56,9 @@ from postroom.operations.members import AnyApp, AnyConsumer
 from postroom.operations.status.monitor import Monitor, configured_meter_provider
 from postroom.outboxes import Outboxes
 from postroom.outboxes.outboxes import sample_of
+from postroom.policies.route import DEFAULT_BROKER
 from postroom.process import signals
 from postroom.process.loops import LoopFactory, for_databases
-from postroom.route import DEFAULT_BROKER
 from postroom.settings import Settings
 from postroom.store import Store
 

@@ -9,7 +9,7 @@ from postroom._internal import shell
 from postroom.checks.finding import POSTROOM, Program
 from postroom.cli.runtime import APP_IS_NAMED, GlobalOptions, global_options
 from postroom.operations import Repair
-from postroom.route import DEFAULT_BROKER
+from postroom.policies.route import DEFAULT_BROKER
 
 _ELSEWHERE = " in an empty folder"
 _UNQUOTED_COMMAND = re.compile(r"(?:^|(?<=: ))postroom (?!--app )([^;]+)")

@@ -39,8 +39,8 @@ from postroom.observe.metrics import WORKER_REGISTRY, EventMetrics
 from postroom.operations.members import AnyApp, AnyConsumer, outboxes_of
 from postroom.operations.status.monitor import configured_meter_provider
 from postroom.outboxes.outboxes import sample_of
+from postroom.policies.retry import Backoff
 from postroom.process.replacement import SHUTDOWN, replacement_reason
-from postroom.retry import Backoff
 
 _LOG = get_logger("postroom.supervisor")
 _METRICS_DIRECTORY = "PROMETHEUS_MULTIPROC_DIR"

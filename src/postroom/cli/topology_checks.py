@@ -16,7 +16,7 @@ from postroom.consumer.records import declared_record, with_bindings
 from postroom.drivers import file_of, store_of
 from postroom.errors import PostroomError, SchemaMismatch
 from postroom.message import Entry, State
-from postroom.route import Routes
+from postroom.policies.route import Routes
 from postroom.settings import Settings
 from postroom.store import Query, Store, inbox_route
 

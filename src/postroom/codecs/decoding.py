@@ -38,7 +38,7 @@ from postroom.codecs.serializers import (
 )
 from postroom.errors import Undecodable
 from postroom.message import Codec, Message, is_sensitive
-from postroom.route import task_name
+from postroom.policies.route import task_name
 
 _Revisions = tuple[int, int]
 """The revision of the message, and that of its class."""

@@ -10,11 +10,9 @@ from types import MappingProxyType
 from typing import Any, TypedDict, Unpack, get_origin
 from uuid import UUID
 
-from postroom._derived_ids import BatchIds, DerivedIds
 from postroom._internal.durations import Duration
 from postroom._internal.fast_init import draft_of
 from postroom._internal.logs import warn_once
-from postroom.chain import without_reserved_labels
 from postroom.codecs.revisions import REVISION, known_revision
 from postroom.codecs.roundtrip import payload_of
 from postroom.codecs.serializers import codec_of, field_value
@@ -32,6 +30,8 @@ from postroom.message import (
     message_type,
     new_id_text,
 )
+from postroom.message.chain import without_reserved_labels
+from postroom.message.derived_ids import BatchIds, DerivedIds
 
 
 class PutOptions(TypedDict, total=False):

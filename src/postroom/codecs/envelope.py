@@ -22,7 +22,6 @@ from uuid import uuid4
 
 import msgspec
 
-from postroom._cloudevents import SPECVERSION, understood
 from postroom.codecs.errors import JSON_ERRORS
 from postroom.codecs.foreign import (
     CHARSET,
@@ -35,6 +34,7 @@ from postroom.codecs.foreign import (
     without_lone_surrogates,
 )
 from postroom.message import Message
+from postroom.message.cloudevents import SPECVERSION, understood
 
 ENVELOPE = "application/cloudevents+json"
 """The content type of one event in structured mode."""

@@ -12,14 +12,14 @@ from datetime import UTC, datetime, timedelta
 from typing import Any, cast
 from uuid import UUID
 
-from postroom._derived_ids import is_derived
 from postroom._internal.clock import check_span
 from postroom._internal.durations import Duration, to_timedelta
-from postroom.chain import cause_of_puts, chain_headers_of, header_of
 from postroom.codecs.encoding import PutOptions
 from postroom.errors import InvalidMessage
 from postroom.message import Message, new_id_text
-from postroom.route import task_name
+from postroom.message.chain import cause_of_puts, chain_headers_of, header_of
+from postroom.message.derived_ids import is_derived
+from postroom.policies.route import task_name
 
 DEFAULT_WINDOW = timedelta(hours=24)
 UNTIL_START = "until_start"

@@ -7,11 +7,11 @@ from datetime import datetime
 from typing import Any
 
 from postroom.broker_fields import BrokerFields
-from postroom.chain import has_cause_with_empty_key
 from postroom.codecs.keys import key_text
 from postroom.codecs.validation import check_header_name
 from postroom.errors import InvalidMessage
 from postroom.message import FIELDS, Message
+from postroom.message.chain import has_cause_with_empty_key
 
 
 def with_stored_fields(

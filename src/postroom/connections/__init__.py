@@ -24,12 +24,12 @@ from postroom.store.statement import Statement
 if TYPE_CHECKING:
     from postroom.connections.aiosqlite import aiosqlite_transactions
     from postroom.connections.asyncpg import asyncpg_transactions
-    from postroom.connections.conflicts import persistently, persistently_async
-    from postroom.connections.django import django_transactions
+    from postroom.connections.django.client import django_transactions
+    from postroom.connections.failures.conflicts import persistently, persistently_async
+    from postroom.connections.handlers.second_transactions import separate_commits
     from postroom.connections.mysql_pool import mysql_transactions
     from postroom.connections.psycopg import psycopg_transactions
     from postroom.connections.psycopg2 import psycopg2_transactions
-    from postroom.connections.second_transactions import separate_commits
     from postroom.connections.sqlite import sqlite3_transactions
 else:
     __getattr__, __dir__ = lazy_exports(
@@ -37,13 +37,13 @@ else:
         {
             "aiosqlite_transactions": "aiosqlite",
             "asyncpg_transactions": "asyncpg",
-            "django_transactions": "django",
+            "django_transactions": "django.client",
             "mysql_transactions": "mysql_pool",
-            "persistently": "conflicts",
-            "persistently_async": "conflicts",
+            "persistently": "failures.conflicts",
+            "persistently_async": "failures.conflicts",
             "psycopg2_transactions": "psycopg2",
             "psycopg_transactions": "psycopg",
-            "separate_commits": "second_transactions",
+            "separate_commits": "handlers.second_transactions",
             "sqlite3_transactions": "sqlite",
         },
     )
@@ -182,8 +182,8 @@ def require_transaction_async(connection: AsyncConnection, store: str = "") -> A
 
 def explain(error: BaseException, statement: Statement) -> None:
     """Call `outages.explain`, and remove a sensitive payload; only a failure needs their code."""
-    from postroom.connections.outages import explain as explain_error
-    from postroom.connections.redaction import remove_values
+    from postroom.connections.failures.outages import explain as explain_error
+    from postroom.connections.failures.redaction import remove_values
 
     if statement.sensitive:
         remove_values(error)

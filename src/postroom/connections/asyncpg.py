@@ -13,10 +13,10 @@ from contextlib import AbstractAsyncContextManager, contextmanager, suppress
 from datetime import timedelta
 from typing import TYPE_CHECKING, Any, Protocol
 
-from postroom.connections.outages import FAILED, FailedTransaction
+from postroom.connections.failures.outages import FAILED, FailedTransaction
+from postroom.connections.handlers.session_state import take_change, watch_roles
 from postroom.connections.paramstyle import bind
 from postroom.connections.protocols import AsyncpgConnection
-from postroom.connections.session_state import take_change, watch_roles
 from postroom.connections.sqlite import CLOSED
 from postroom.errors import NoTransaction, SettingsError, StoreUnavailable
 from postroom.store.statement import Statement

@@ -63,7 +63,7 @@ class _Call:
         writer, *others = self.arguments
         connection = unwrapped(getattr(writer, "_connection", others[0] if others else None))
         if is_sqlalchemy(connection):
-            from postroom.connections.sqlalchemy_sessions import refuse_commit
+            from postroom.connections.sqlalchemy.sessions import refuse_commit
 
             refuse_commit(connection, _NOT_AWAITED_BEFORE_COMMIT % self.site)
         else:
@@ -192,7 +192,7 @@ class HookAwaitCheck(AwaitCheck):
         connection = unwrapped(self.connection)
         if not is_sqlalchemy(connection):
             return
-        from postroom.connections.sqlalchemy_sessions import check_commit
+        from postroom.connections.sqlalchemy.sessions import check_commit
 
         super().add(call, coroutine)
         self._callers[call] = caller

@@ -8,9 +8,14 @@ commit is retried.
 from collections.abc import Sequence
 from contextlib import AbstractAsyncContextManager, nullcontext, suppress
 
-from postroom.connections.outages import caused_by_setup, code_of, failed_statement, rolled_back
+from postroom.connections.failures.outages import (
+    caused_by_setup,
+    code_of,
+    failed_statement,
+    rolled_back,
+)
+from postroom.connections.failures.sqlstates import UNIQUE_VIOLATION
 from postroom.connections.savepoints import ENDED, savepoint
-from postroom.connections.sqlstates import UNIQUE_VIOLATION
 from postroom.connections.transaction import JoinedTransaction
 from postroom.errors import SchemaMismatch
 from postroom.store.statement import Statement

@@ -189,7 +189,7 @@ def _client(cls: type) -> SyncClient | AsyncClient:  # noqa: C901, PLR0911, PLR0
 
             return SyncClient(mssql.run, mssql.require, mssql.savepoint, database=_mssql)
         case "sqlalchemy":
-            from postroom.connections import sqlalchemy
+            from postroom.connections.sqlalchemy import client as sqlalchemy
 
             return SyncClient(
                 sqlalchemy.run,
@@ -201,7 +201,7 @@ def _client(cls: type) -> SyncClient | AsyncClient:  # noqa: C901, PLR0911, PLR0
                 sqlalchemy.flush_for_check,
             )
         case "sqlalchemy.ext.asyncio":
-            from postroom.connections import sqlalchemy
+            from postroom.connections.sqlalchemy import client as sqlalchemy
 
             return AsyncClient(
                 sqlalchemy.run_async,
@@ -213,7 +213,7 @@ def _client(cls: type) -> SyncClient | AsyncClient:  # noqa: C901, PLR0911, PLR0
                 sqlalchemy.flush_for_check_async,
             )
         case "django":
-            from postroom.connections import django
+            from postroom.connections.django import client as django
 
             return SyncClient(
                 django.run,

@@ -9,7 +9,7 @@ from functools import partial
 from typing import Any
 
 from postroom.connections.at_once import AtOnce, at_once
-from postroom.connections.outages import FAILED, FailedTransaction
+from postroom.connections.failures.outages import FAILED, FailedTransaction
 from postroom.connections.paramstyle import positional, translate
 from postroom.connections.steps import Execute, Result, SavepointSql, Steps
 from postroom.errors import NoTransaction

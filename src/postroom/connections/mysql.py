@@ -16,9 +16,9 @@ from contextlib import contextmanager
 from functools import cache, partial
 from typing import Any
 
-from postroom.connections import mysql_errors
 from postroom.connections.at_once import at_once
-from postroom.connections.outages import ROLLED_BACK, FailedTransaction, mysql_number
+from postroom.connections.failures import mysql_errors
+from postroom.connections.failures.outages import ROLLED_BACK, FailedTransaction, mysql_number
 from postroom.connections.paramstyle import positional
 from postroom.connections.sqlite import CLOSED
 from postroom.connections.steps import Execute, Result, SavepointSql, Steps

@@ -16,11 +16,11 @@ from typing import Any, NamedTuple, cast, overload
 from postroom.connections import mysql
 from postroom.connections.at_once import AtOnce
 from postroom.connections.detect import unwrapped
+from postroom.connections.failures.mysql_errors import LOST
+from postroom.connections.failures.outages import mysql_number, wrong_server
+from postroom.connections.handlers.session_state import take_change, watch_queries
 from postroom.connections.idle import PoolKind, handler_pools
-from postroom.connections.mysql_errors import LOST
-from postroom.connections.outages import mysql_number, wrong_server
 from postroom.connections.protocols import AsyncMysqlConnection, MysqlConnection
-from postroom.connections.session_state import take_change, watch_queries
 from postroom.errors import NoTransaction, SettingsError, StoreUnavailable
 
 _EXAMPLE = "a function that opens a connection, such as `lambda: pymysql.connect(...)`"

@@ -9,7 +9,7 @@ from contextlib import (
 )
 from typing import Any, Protocol, cast, overload
 
-from postroom.connections.outages import FAILED, FailedTransaction
+from postroom.connections.failures.outages import FAILED, FailedTransaction
 from postroom.connections.paramstyle import bind
 from postroom.connections.protocols import AsyncPsycopgConnection, PsycopgConnection
 from postroom.connections.sqlite import CLOSED
@@ -133,7 +133,7 @@ def psycopg_transactions(pool: Any) -> Callable[[], Any]:
 
 @contextmanager
 def _transaction(pool: Any, checkout: AbstractContextManager[Any]) -> Iterator[Any]:
-    from postroom.connections.session_state import take_change, watching_cursors
+    from postroom.connections.handlers.session_state import take_change, watching_cursors
 
     connection: Any = None
     if getattr(pool, "closed", False) is True:
@@ -161,7 +161,7 @@ def _transaction(pool: Any, checkout: AbstractContextManager[Any]) -> Iterator[A
 async def _transaction_async(
     pool: Any, checkout: AbstractAsyncContextManager[Any]
 ) -> AsyncIterator[Any]:
-    from postroom.connections.session_state import take_change, watching_cursors
+    from postroom.connections.handlers.session_state import take_change, watching_cursors
 
     connection: Any = None
     if getattr(pool, "closed", False) is True:

@@ -4,7 +4,7 @@ from collections.abc import Callable, Iterator
 from contextlib import AbstractContextManager, contextmanager
 from typing import Any, Protocol
 
-from postroom.connections.outages import FAILED, FailedTransaction, wrong_server
+from postroom.connections.failures.outages import FAILED, FailedTransaction, wrong_server
 from postroom.connections.paramstyle import bind
 from postroom.connections.psycopg import IDLE, IN_ERROR, IN_TRANSACTION, UNKNOWN
 from postroom.connections.sqlite import CLOSED
@@ -78,7 +78,7 @@ def psycopg2_transactions(pool: Psycopg2Pool) -> Callable[[], AbstractContextMan
     """
     from psycopg2.extensions import cursor as cursor_class
 
-    from postroom.connections.session_state import take_change, watching_cursors
+    from postroom.connections.handlers.session_state import take_change, watching_cursors
 
     @contextmanager
     def begin() -> Iterator[Any]:

@@ -9,7 +9,7 @@ from dataclasses import dataclass
 from itertools import count
 from typing import Any, NamedTuple
 
-from postroom.connections.outages import duplicate
+from postroom.connections.failures.outages import duplicate
 from postroom.connections.savepoints import ENDED
 from postroom.store.statement import Row, Statement
 

@@ -94,7 +94,7 @@ def _selects_other(own: str, other: str, selected: tuple[str | None, ...]) -> bo
 def _scope(connection: Any) -> Scope:
     client = client_name(connection.__class__)
     if client.startswith("sqlalchemy"):
-        from postroom.connections import sqlalchemy
+        from postroom.connections.sqlalchemy import client as sqlalchemy
 
         if (joined := sqlalchemy.joined_connection(connection)) is None:
             return Scope("")

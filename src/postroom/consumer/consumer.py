@@ -6,9 +6,9 @@ from typing import TYPE_CHECKING
 
 from postroom._internal.lazy import delaying_forks
 from postroom.broker import Delivery, Subscriber
-from postroom.chain import outside_chain_block
 from postroom.consumer.options import ConsumerOptions
 from postroom.consumer.result import Result
+from postroom.message.chain import outside_chain_block
 from postroom.tracing import tracer
 
 if TYPE_CHECKING:

@@ -7,14 +7,14 @@ from contextlib import nullcontext
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Any, NoReturn, Unpack
 
-from postroom._derived_ids import MOVED_FROM
-from postroom.chain import OUTBOX
 from postroom.codecs.encoding import PutOptions, may_block
 from postroom.connections import AsyncConnection, SyncConnection
 from postroom.connections.await_check import AwaitCheck, must_await
-from postroom.connections.call_scope import CallScope
+from postroom.connections.handlers.call_scope import CallScope
 from postroom.consumer.scope import ContextScope, guard_connection
 from postroom.message import Message
+from postroom.message.chain import OUTBOX
+from postroom.message.derived_ids import MOVED_FROM
 from postroom.outbox import (
     Outbox,
     PreparedPut,

@@ -6,12 +6,12 @@ These are functions, because every public member of `Consumer` is a promise to i
 from collections.abc import Callable
 from typing import TYPE_CHECKING
 
-from postroom._derived_ids import DerivedIds
 from postroom._internal.patterns import is_pattern, matches_pattern
 from postroom.broker import Broker, UsesExisting, with_defaults
 from postroom.consumer.options import ConsumerOptions
 from postroom.message import Limits, Message
-from postroom.route import Routes, reaches_twice
+from postroom.message.derived_ids import DerivedIds
+from postroom.policies.route import Routes, reaches_twice
 
 if TYPE_CHECKING:
     from postroom.consumer.failures import FailurePolicy

@@ -2,10 +2,10 @@
 
 from uuid import UUID, uuid5
 
-from postroom.chain import CAUSATION, caused_by, chained, keeping_chain_headers
 from postroom.consumer.task_rules import ERROR, HOOK_SUFFIX
 from postroom.message import Limits, Message
-from postroom.route import task_name
+from postroom.message.chain import CAUSATION, caused_by, chained, keeping_chain_headers
+from postroom.policies.route import task_name
 from postroom.store import Kept
 from postroom.store.outcome import Dead
 from postroom.store.tasks import TICK, DeadWithHook

@@ -11,14 +11,14 @@ from datetime import timedelta
 from types import TracebackType
 from typing import Literal
 
+from postroom._internal.printable import printable
 from postroom._internal.redact import without_credentials
 from postroom._internal.sensitive_errors import has_hidden_text, hide_text
-from postroom._printable import printable
 from postroom.codecs.revisions import UnknownRevision
-from postroom.connections.commit_guard import ENDED_BY_HANDLER, EndedByHandler
-from postroom.connections.outages import caused_by_setup, outage
+from postroom.connections.failures.outages import caused_by_setup, outage
+from postroom.connections.failures.redaction import error_text
+from postroom.connections.handlers.commit_guard import ENDED_BY_HANDLER, EndedByHandler
 from postroom.connections.protocols import BEGIN_HINT
-from postroom.connections.redaction import error_text
 from postroom.consumer.handlers import Handlers
 from postroom.consumer.result import Action
 from postroom.consumer.versions import VersionGapError
@@ -36,7 +36,7 @@ from postroom.errors import (
 )
 from postroom.events import DeadLettered, HandlerFailed, Skipped, SkipReason, Stored, Warned
 from postroom.message import Message, WaitReason, is_sensitive
-from postroom.retry import DEFAULT_RETRY, SHORT_RETRY, RetryAfter, RetryPolicy
+from postroom.policies.retry import DEFAULT_RETRY, SHORT_RETRY, RetryAfter, RetryPolicy
 from postroom.store.outcome import Dead, Retry
 from postroom.store.tasks import TICK
 

@@ -9,7 +9,7 @@ from postroom._internal.arguments import check_run, signature_of
 from postroom.consumer.contexts import batch_context
 from postroom.consumer.registration import Handler
 from postroom.errors import SettingsError
-from postroom.retry import RetryAfter
+from postroom.policies.retry import RetryAfter
 
 
 def with_context(handler: Callable[..., Any]) -> Handler:

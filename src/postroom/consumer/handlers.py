@@ -10,18 +10,18 @@ from typing import Any, NoReturn
 from postroom._internal.arguments import check_arguments
 from postroom._internal.clock import check_span
 from postroom._internal.durations import Duration, to_timedelta
-from postroom._printable import printable
+from postroom._internal.printable import printable
 from postroom.codecs.foreign import MAX_DECOMPRESSED
 from postroom.codecs.revisions import known_revision
 from postroom.codecs.serializers import codec_of
-from postroom.connections.call_scope import OpenCall, no_call_sessions
+from postroom.connections.handlers.call_scope import OpenCall, no_call_sessions
 from postroom.consumer.handler_functions import function_name, is_async, with_context
 from postroom.consumer.matching import Matcher
 from postroom.consumer.registration import Handler, Registration
 from postroom.consumer.task_rules import HOOK_SUFFIX, TaskRules
 from postroom.errors import SettingsError, UnknownType
 from postroom.message import Codec, Message, MessageType, message_type
-from postroom.route import task_name
+from postroom.policies.route import task_name
 
 Middleware = Callable[[Any], object]
 SHORTEST_TIMEOUT = timedelta(milliseconds=1)

@@ -21,8 +21,8 @@ from typing import Literal
 from zlib import crc32
 
 from postroom._internal.clock import aligned
+from postroom._internal.printable import printable
 from postroom._internal.redact import without_credentials
-from postroom._printable import printable
 from postroom.consumer.attempts.bottleneck import UsageWindow, find_bottleneck
 from postroom.consumer.attempts.request import Attempt
 from postroom.consumer.attempts.shared import SharedParts

@@ -20,7 +20,7 @@ from typing import Any, overload
 
 from postroom._internal.logs import get_logger
 from postroom._internal.tasks import to_its_end, unless_stopped
-from postroom.connections.redaction import redact_error
+from postroom.connections.failures.redaction import redact_error
 from postroom.consumer.failures import reason_of
 from postroom.consumer.handler_functions import accepts, function_name
 from postroom.errors import SettingsError
@@ -205,7 +205,7 @@ async def _in_own_thread(block: AbstractContextManager[object]) -> AsyncIterator
 
 def _ending_transactions() -> AbstractContextManager[object]:
     """A session that has read settings would otherwise block migrations while the worker runs."""
-    sessions = sys.modules.get("postroom.sessions.uncommitted")  # a higher layer, with SQLAlchemy
+    sessions = sys.modules.get("postroom.connections.sqlalchemy.uncommitted")  # needs SQLAlchemy
     return nullcontext() if sessions is None else sessions.UsedSessions()
 
 

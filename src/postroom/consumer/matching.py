@@ -9,13 +9,13 @@ from collections.abc import Mapping, Sequence
 from typing import Literal, NamedTuple
 
 from postroom._internal.patterns import is_pattern, matches_glob, matches_pattern
-from postroom.chain import DESTINATION
 from postroom.codecs.foreign import envelope_types
 from postroom.consumer.registration import Registration
 from postroom.consumer.task_rules import MODULE, TaskRules
 from postroom.errors import SettingsError, UnknownType
 from postroom.message import Message, made_at
-from postroom.route import task_name
+from postroom.message.chain import DESTINATION
+from postroom.policies.route import task_name
 
 MatchRule = Literal["task", "type", "only_handler", "envelope", "pattern", "topic", "destination"]
 

@@ -28,8 +28,8 @@ from postroom.errors import SettingsError, Undecodable
 from postroom.events import Observer
 from postroom.ids import Ids, Rule, native, own
 from postroom.message import Limits, Message
-from postroom.retry import DEFAULT_RETRY, SHORT_RETRY, Backoff, RetryPolicy
-from postroom.route import DEFAULT_BROKER, Routes, reaches_twice
+from postroom.policies.retry import DEFAULT_RETRY, SHORT_RETRY, Backoff, RetryPolicy
+from postroom.policies.route import DEFAULT_BROKER, Routes, reaches_twice
 from postroom.store import Store
 
 Mode = Literal["direct", "store-first", "broker"]

@@ -5,11 +5,11 @@ from collections.abc import AsyncIterator, Iterable
 from contextlib import asynccontextmanager
 
 from postroom._internal.tasks import task_group
-from postroom._observers import Observers
 from postroom.consumer.derived import deliveries_pass_stored
 from postroom.consumer.failures import warning
 from postroom.consumer.options import ConsumerOptions
 from postroom.errors import StoreError, StoreUnavailable
+from postroom.events.observers import Observers
 from postroom.message import State
 from postroom.relay.pauses import PauseState
 from postroom.store import Pause, Query, inbox_route

@@ -19,7 +19,7 @@ from postroom.consumer.options import ConsumerOptions
 from postroom.consumer.topics import topics_of
 from postroom.errors import StoreError, StoreUnavailable
 from postroom.ids import native, own
-from postroom.route import Routes
+from postroom.policies.route import Routes
 from postroom.store.consumers import FOREVER, ConsumerRecord, SubscriptionRecord, consumer_record
 from postroom.store.workers import Worker
 

@@ -6,11 +6,11 @@ from dataclasses import dataclass
 from datetime import timedelta
 from typing import Any
 
-from postroom.chain import DESTINATION
 from postroom.codecs.decoding import decode_event
 from postroom.codecs.serializers import field_value
 from postroom.errors import Undecodable
 from postroom.message import FIELDS, Codec, Message, MessageType, _TimedHeaders
+from postroom.message.chain import DESTINATION
 
 Handler = Callable[[Any, Any], Any]
 DEFAULT_VERSION = "x-postroom-default-version"

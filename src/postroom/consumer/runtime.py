@@ -6,7 +6,6 @@ from dataclasses import replace
 
 from postroom import events
 from postroom._internal.tasks import cancel_until_done, task_group, unless_stopped
-from postroom._long_attempts import running_handlers
 from postroom.broker import Delivery, Subscriber, with_defaults
 from postroom.consumer.attempts.admission import Admission
 from postroom.consumer.attempts.shared import SharedParts
@@ -28,6 +27,7 @@ from postroom.consumer.scheduler import Scheduler
 from postroom.consumer.stored.messages import StoredMessages, wait_for_stored_messages
 from postroom.consumer.stored.reidentification import Reidentification
 from postroom.errors import StoreError
+from postroom.policies.long_attempts import running_handlers
 
 _STOP_TIMEOUT = 3.0
 """Seconds that a cancelled consumer has to finish a stop that was already under way."""

@@ -21,7 +21,6 @@ from dataclasses import replace
 from datetime import datetime, timedelta
 
 from postroom._internal.tasks import wait_at_most
-from postroom._observers import Observers
 from postroom.consumer import shared_schedules
 from postroom.consumer.failures import reason_of, warning
 from postroom.consumer.options import ConsumerOptions
@@ -29,8 +28,9 @@ from postroom.consumer.task_lookup import broken_modules
 from postroom.consumer.task_rules import TaskRules, tick_id
 from postroom.errors import SettingsError, StoreError, StoreUnavailable
 from postroom.events import Warned
+from postroom.events.observers import Observers
 from postroom.message import Entry, State
-from postroom.schedule import MISSED_AFTER, DueTicks, Schedule
+from postroom.policies.schedule import MISSED_AFTER, DueTicks, Schedule
 from postroom.store import Kept, Pause, Query, Store, inbox_route, periodic_route
 from postroom.store.tasks import ScheduleRecord
 from postroom.store.workers import Worker

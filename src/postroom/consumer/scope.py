@@ -8,18 +8,18 @@ from collections.abc import Awaitable, Callable
 from contextlib import AbstractContextManager, nullcontext
 from typing import TYPE_CHECKING, Any, Protocol
 
-from postroom._derived_ids import DerivedIds, connections_in_use
 from postroom._internal.logs import get_logger
-from postroom.chain import caused_by
 from postroom.connections import AsyncConnection, SyncConnection
 from postroom.connections.await_check import AwaitCheck, running_task_or_thread
 from postroom.connections.transaction import JoinedTransaction
 from postroom.errors import NoTransaction
 from postroom.message import Message
+from postroom.message.chain import caused_by
+from postroom.message.derived_ids import DerivedIds, connections_in_use
 from postroom.outbox import Outbox, SyncOutbox
 
 if TYPE_CHECKING:
-    from postroom.connections.handler_commits import HandlerCommits
+    from postroom.connections.handlers.commits import HandlerCommits
 
 _log = get_logger(__name__)
 _ENDED = (

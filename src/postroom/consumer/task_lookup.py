@@ -14,7 +14,7 @@ module does not count if either declaration has `name=`, or for the tick of a pe
 import re
 from collections.abc import Collection, Iterable
 
-from postroom._printable import printable
+from postroom._internal.printable import printable
 from postroom.consumer.task_rules import MODULE, TaskRules
 from postroom.message import Message
 from postroom.store.tasks import TICK

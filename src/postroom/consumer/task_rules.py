@@ -10,9 +10,9 @@ from uuid import UUID, uuid5
 from postroom._internal.clock import to_micros
 from postroom.consumer.result import Action
 from postroom.message import SENSITIVE, Message
-from postroom.retry import RetryPolicy
-from postroom.route import local_type
-from postroom.schedule import Missed, Schedule
+from postroom.policies.retry import RetryPolicy
+from postroom.policies.route import local_type
+from postroom.policies.schedule import Missed, Schedule
 from postroom.store.tasks import TICK, ScheduleRecord
 
 ERROR = "task-error"

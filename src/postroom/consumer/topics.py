@@ -6,7 +6,7 @@ from typing import NamedTuple
 from postroom.broker import Source
 from postroom.consumer.handlers import Handlers
 from postroom.consumer.registration import Registration
-from postroom.route import Routes
+from postroom.policies.route import Routes
 
 
 class KeyedType(NamedTuple):

@@ -14,7 +14,7 @@ from postroom._internal.arguments import check_fields
 from postroom._internal.cache import BoundedCache
 from postroom._internal.clock import check_span, from_micros, span_micros, to_micros
 from postroom._internal.durations import convert_durations
-from postroom._printable import printable
+from postroom._internal.printable import printable
 from postroom.connections.transaction import JoinedTransaction
 from postroom.consumer.registration import DEFAULT_VERSION, Registration
 from postroom.errors import SettingsError

@@ -9,10 +9,10 @@ from datetime import datetime, timedelta
 from functools import partial
 
 from postroom._internal.clock import nearest_moment, to_micros
-from postroom._observers import Observers
 from postroom.desk.losses import LastCopies, last_copies, sent_pages
 from postroom.desk.running_rows import refusal, running_rows
 from postroom.events import DeskActed, Observer
+from postroom.events.observers import Observers
 from postroom.message import State
 from postroom.store import IDLE_INTERVALS, Query, Store, consumer_of
 from postroom.store.cancellations import clear_cancelled, maybe_cancelled

@@ -3,7 +3,7 @@
 from collections.abc import Iterable
 from dataclasses import replace
 
-from postroom._printable import printable
+from postroom._internal.printable import printable
 from postroom.errors import InvalidOperation
 from postroom.message import Entry, State
 from postroom.store import Query, Store, inbox_route

@@ -6,7 +6,7 @@ from dataclasses import dataclass
 
 from postroom.lab.databases.base import Database, ShopConnection, Write
 from postroom.message import Message, message
-from postroom.route import Route, Routes
+from postroom.policies.route import Route, Routes
 
 TOPIC = "shop.order-placed"
 CONSUMERS = ("shipping", "billing")

@@ -13,15 +13,15 @@ from typing import Any
 from postroom import events
 from postroom._internal.durations import DEFAULT_LIMIT
 from postroom._internal.redact import redacted
-from postroom._long_attempts import (
+from postroom.observe.probe_server import Response, Routes, json_response, served
+from postroom.observe.rejections import Rejections
+from postroom.policies.long_attempts import (
     LONG,
     ReadHandlers,
     RunningHandler,
     is_overdue,
     running_handlers,
 )
-from postroom.observe.probe_server import Response, Routes, json_response, served
-from postroom.observe.rejections import Rejections
 from postroom.process.replacement import replacement_reason
 from postroom.store import route_title
 

@@ -15,10 +15,10 @@ from postroom import events
 from postroom._internal.logs import get_logger, without_stacks
 from postroom._internal.redact import redacted
 from postroom._internal.skips import TypeLabels
-from postroom._observers import has_sensitive_message
-from postroom.chain import trace_of
-from postroom.connections.redaction import redact_error
+from postroom.connections.failures.redaction import redact_error
+from postroom.events.observers import has_sensitive_message
 from postroom.message import Entry, Message
+from postroom.message.chain import trace_of
 from postroom.store.lane import Lane
 
 Field = str | int | float | bool | None | Sequence[str]

@@ -8,7 +8,7 @@ from http import HTTPStatus
 from typing import NamedTuple
 
 from postroom._internal.logs import get_logger
-from postroom.connections.redaction import redact_error
+from postroom.connections.failures.redaction import redact_error
 from postroom.errors import SettingsError
 
 _log = get_logger(__name__)

@@ -4,8 +4,8 @@ from collections.abc import Iterable
 from dataclasses import replace
 from typing import Any
 
+from postroom._internal.printable import printable
 from postroom._internal.redact import redacted
-from postroom._printable import printable
 from postroom.codecs.blocking import in_thread
 from postroom.codecs.custom import decode_payload
 from postroom.codecs.protobuf import loaded_class

@@ -7,12 +7,12 @@ from postroom._internal.patterns import matches_pattern
 from postroom.app import Postroom
 from postroom.app.wiring import resources_of
 from postroom.broker import Destination, QueueStatus, Source, UsesExisting
-from postroom.chain import DESTINATION
 from postroom.consumer import Consumer
 from postroom.consumer.derived import subscribes_to
 from postroom.consumer.matching import Match
 from postroom.message import Message
-from postroom.route import DEFAULT_BROKER, Route, Routes
+from postroom.message.chain import DESTINATION
+from postroom.policies.route import DEFAULT_BROKER, Route, Routes
 
 
 def tenant_of_group(group: str) -> str | None:

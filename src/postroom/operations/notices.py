@@ -50,7 +50,7 @@ from dataclasses import dataclass
 from typing import Literal
 
 from postroom._internal.redact import redacted
-from postroom.route import DEFAULT_BROKER
+from postroom.policies.route import DEFAULT_BROKER
 from postroom.store import Pause
 
 _COMMAND = re.compile(

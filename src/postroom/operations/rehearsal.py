@@ -33,7 +33,7 @@ from postroom.operations.notices import Notice, counted, first_line
 from postroom.operations.passive import can_browse
 from postroom.operations.selection import scan_rows
 from postroom.operations.sources import Database, Sources
-from postroom.route import Route, type_title
+from postroom.policies.route import Route, type_title
 from postroom.store import Query, consumer_of
 from postroom.store.workers import RuleStats
 

@@ -9,9 +9,9 @@ from datetime import datetime
 from itertools import islice
 
 from postroom._internal.arguments import check_fields
-from postroom.chain import CORRELATION, trace_of
 from postroom.errors import InvalidOperation
 from postroom.message import Entry, Message, State
+from postroom.message.chain import CORRELATION, trace_of
 from postroom.operations.dead.sources import NEVER
 from postroom.operations.notices import Notice
 from postroom.operations.search_scan import CLOCK_SKEW, Scan, newest

@@ -11,8 +11,8 @@ from datetime import datetime, timedelta
 from functools import partial
 
 from postroom._internal.clock import from_micros, to_micros
-from postroom.chain import header_of
 from postroom.message import Entry, State
+from postroom.message.chain import header_of
 from postroom.store import Query, Store
 
 CLOCK_SKEW = timedelta(minutes=5)

@@ -7,7 +7,7 @@ from postroom.errors import InvalidOperation
 from postroom.message import Entry, State
 from postroom.operations.selection import UNSTORABLE, Selection, query_of
 from postroom.operations.sources import Database, Sources
-from postroom.route import local_type, task_name
+from postroom.policies.route import local_type, task_name
 from postroom.store import Query, consumer_of, inbox_route
 from postroom.tasks.declaring import DEFAULT_CONSUMER
 

@@ -7,8 +7,8 @@ from collections.abc import Awaitable, Callable, Mapping
 from concurrent.futures import Future
 from contextlib import suppress
 
+from postroom._internal.printable import printable
 from postroom._internal.redact import redacted
-from postroom._printable import printable
 from postroom.errors import PostroomError, SettingsError
 from postroom.process.daemon_threads import DaemonThreads
 

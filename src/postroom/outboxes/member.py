@@ -12,15 +12,15 @@ from postroom.app import Postroom, applications
 from postroom.app.wiring import resources_of, runner_of
 from postroom.broker import Broker
 from postroom.checks.finding import Finding
-from postroom.connections.sqlstates import is_transient
+from postroom.connections.failures.sqlstates import is_transient
 from postroom.consumer import Consumer
 from postroom.drivers import MEMORY, file_of, open_store, store_of
 from postroom.errors import StoreError, StoreUnavailable
 from postroom.message import State
 from postroom.observe.health import Report
 from postroom.outboxes.discovery import reason_of
+from postroom.policies.route import DEFAULT_BROKER
 from postroom.relay import Relay
-from postroom.route import DEFAULT_BROKER
 from postroom.settings import Settings
 from postroom.store import Query, Store
 

@@ -20,7 +20,6 @@ from weakref import WeakValueDictionary
 from postroom import events
 from postroom._internal.arguments import check_arguments
 from postroom._internal.tasks import task_group
-from postroom._observers import Observers, Subscribers
 from postroom.app import Postroom, applications, in_background, require_unique_names
 from postroom.app.runner import run_until_signal
 from postroom.app.wiring import runner_of
@@ -30,12 +29,13 @@ from postroom.consumer.lifespans import within_lifespans
 from postroom.drivers import broker_of, store_of
 from postroom.errors import PostroomError, SettingsError, StoreError
 from postroom.events import Event, Observer
+from postroom.events.observers import Observers, Subscribers
 from postroom.observe.logs import LogObserver
 from postroom.outboxes.discovery import Discover, Discoverer, reason_of
 from postroom.outboxes.health import CombinedHealth
 from postroom.outboxes.member import RELAY, Member, Work, consumer_part, unnamed_member
 from postroom.outboxes.tenant_consumer import TenantConsumer
-from postroom.route import DEFAULT_BROKER, Routes
+from postroom.policies.route import DEFAULT_BROKER, Routes
 from postroom.settings import Settings, check_outbox_name, require_broker, unknown_outbox
 from postroom.store import Writer
 

@@ -14,9 +14,10 @@ from typing import cast
 
 from postroom import events
 from postroom._internal.clock import Clock
-from postroom._observers import Observers
 from postroom.errors import BrokerUnavailable, OutcomeUnknown
+from postroom.events.observers import Observers
 from postroom.message import Entry
+from postroom.policies.route import Route
 from postroom.relay.batch_size import BatchSize
 from postroom.relay.in_flight import Batch, InFlight
 from postroom.relay.leases import LaneLeases
@@ -26,7 +27,6 @@ from postroom.relay.publisher import BatchPublisher, Carrier, RelayBroker, carri
 from postroom.relay.results import ResultClassifier, Step, SuspectTracker, counted
 from postroom.relay.route_worker import RouteWorker, may_settle_again
 from postroom.relay.unread_lanes import UnreadLanes
-from postroom.route import Route
 from postroom.store import Store
 from postroom.store.lane import Lane
 from postroom.store.outcome import Dead, Retry, Sent, Settled

@@ -9,12 +9,12 @@ from contextlib import suppress
 
 from postroom import events
 from postroom._internal.clock import Clock, SystemClock
+from postroom._internal.printable import printable
 from postroom._internal.tasks import cancel_until_done, task_group
-from postroom._observers import Observers
-from postroom._printable import printable
-from postroom.chain import outside_chain_block
 from postroom.errors import PostroomError, StoreError
 from postroom.events import Observer
+from postroom.events.observers import Observers
+from postroom.message.chain import outside_chain_block
 from postroom.relay.intervals import Intervals
 from postroom.relay.leases import LaneLeases
 from postroom.relay.names import unique_name

@@ -7,8 +7,8 @@ from datetime import timedelta
 
 from postroom._internal.clock import Clock, SystemClock, aligned
 from postroom._internal.tasks import wait_at_most
-from postroom._observers import Observers
 from postroom.events import LanesGiven, LanesLost, LanesTaken, Renewed
+from postroom.events.observers import Observers
 from postroom.relay.intervals import Intervals
 from postroom.relay.options import RelayOptions
 from postroom.relay.pauses import PauseState

@@ -6,7 +6,7 @@ from datetime import timedelta
 from postroom._internal.arguments import check_fields
 from postroom._internal.clock import check_span
 from postroom._internal.durations import convert_durations
-from postroom.retry import Backoff
+from postroom.policies.retry import Backoff
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

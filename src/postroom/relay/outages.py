@@ -6,10 +6,10 @@ from datetime import timedelta
 
 from postroom._internal.clock import Clock
 from postroom._internal.tasks import wait_at_most
-from postroom._observers import Observers
 from postroom.errors import StoreError, StoreUnavailable
 from postroom.events import StoreBack, StoreLost
-from postroom.retry import Backoff
+from postroom.events.observers import Observers
+from postroom.policies.retry import Backoff
 
 
 class Outage:

@@ -2,8 +2,8 @@
 
 from collections.abc import Iterable
 
-from postroom._observers import Observers
 from postroom.events import OperatorPaused, OperatorResumed
+from postroom.events.observers import Observers
 from postroom.store.lane import Pause
 
 

@@ -12,11 +12,8 @@ from datetime import timedelta
 from functools import partial
 from typing import Protocol, runtime_checkable
 
-from postroom._cloudevents import event_of
 from postroom._internal.clock import Clock
-from postroom._observers import Observers
 from postroom.broker import BrokerFeatures, Publisher, UsesExisting, with_defaults
-from postroom.chain import OUTBOX
 from postroom.errors import (
     BrokerError,
     BrokerUnavailable,
@@ -27,10 +24,13 @@ from postroom.errors import (
     SettingsError,
 )
 from postroom.events import Published, Publishing
+from postroom.events.observers import Observers
 from postroom.message import FIELDS, REPLAY, Entry, Message
+from postroom.message.chain import OUTBOX
+from postroom.message.cloudevents import event_of
+from postroom.policies.route import Route, introduce_route
 from postroom.relay.leases import LaneLeases
 from postroom.relay.options import RelayOptions
-from postroom.route import Route, introduce_route
 from postroom.store.lane import Lane
 from postroom.store.outcome import Dead, Retry
 from postroom.tracing import tracer

@@ -8,13 +8,13 @@ from postroom._internal.clock import Clock
 from postroom.errors import SettingsError
 from postroom.events import Observer
 from postroom.message import State
+from postroom.policies.route import DEFAULT_BROKER, Route, Routes
 from postroom.relay.dispatcher import Dispatcher
 from postroom.relay.lane_owner import LaneOwner
 from postroom.relay.options import RelayOptions
 from postroom.relay.publisher import Carrier, RelayBroker, TopicGate, carrier_of
 from postroom.relay.results import Step
 from postroom.relay.server_watch import ServerWatch
-from postroom.route import DEFAULT_BROKER, Route, Routes
 from postroom.store import Query, Store
 
 _DRAIN_POLL = 0.02

@@ -7,7 +7,6 @@ from datetime import timedelta
 from postroom import events
 from postroom._internal.redact import without_credentials
 from postroom._internal.store_clock import StoreClock
-from postroom._observers import Observers
 from postroom.errors import (
     BrokerError,
     NotAttempted,
@@ -15,10 +14,11 @@ from postroom.errors import (
     RefusedForGood,
     RefusedForNow,
 )
+from postroom.events.observers import Observers
 from postroom.message import Entry
+from postroom.policies.route import Route
 from postroom.relay.outages import Outage
 from postroom.relay.publisher import EntryResult
-from postroom.route import Route
 from postroom.store.outcome import Dead, Retry, Sent, Settled, sent
 
 _MAX_POSTPONEMENT = timedelta(minutes=5)

@@ -12,15 +12,15 @@ from typing import assert_never
 from postroom import events
 from postroom._internal.clock import Clock, aligned
 from postroom._internal.tasks import to_its_end
-from postroom._observers import Observers
+from postroom.events.observers import Observers
 from postroom.message import SENSITIVE, Entry
+from postroom.policies.route import Route
 from postroom.relay.leases import LaneLeases
 from postroom.relay.options import RelayOptions
 from postroom.relay.outages import Outage
 from postroom.relay.results import Step
 from postroom.relay.sensitive import settle_calls
 from postroom.relay.sweeper import Sweeper
-from postroom.route import Route
 from postroom.store import Store
 from postroom.store.lane import Lane
 from postroom.store.outcome import Dead, Outcome, Retry, Settled

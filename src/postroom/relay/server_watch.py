@@ -6,9 +6,9 @@ from datetime import timedelta
 from functools import partial
 
 from postroom._internal.clock import aligned
-from postroom._observers import Observers
 from postroom.errors import StoreError
 from postroom.events import Warned
+from postroom.events.observers import Observers
 from postroom.store import Store
 from postroom.store.failover import REPAIR, OtherServerError, describe_change
 from postroom.store.reserved_ids import RELAYS

@@ -12,8 +12,8 @@ from datetime import datetime, timedelta
 from postroom import events
 from postroom._internal.clock import Clock
 from postroom._internal.store_clock import REFRESH_SECONDS, StoreClock
-from postroom._observers import Observers
 from postroom.errors import StoreError
+from postroom.events.observers import Observers
 from postroom.relay.intervals import Intervals
 from postroom.relay.options import RelayOptions
 from postroom.store import Store

@@ -9,10 +9,10 @@ from hashlib import sha256
 from operator import attrgetter
 from typing import Any, cast
 
-from postroom._derived_ids import REPROCESS
 from postroom._internal.clock import from_micros, nearest_moment, to_micros
 from postroom._internal.fast_init import draft_of
 from postroom.message import NO_HEADERS, REPLAY, Entry, Message, State
+from postroom.message.derived_ids import REPROCESS
 from postroom.store import Addressed, AuditRecord, InboxStatus, RelayStatus, inbox_route
 from postroom.store.debouncing import QueuedRow
 from postroom.store.external import MARK

@@ -11,7 +11,7 @@ from postroom.connections.captures import captures
 from postroom.consumer import Consumer
 from postroom.consumer.contexts import store_of_context
 from postroom.errors import PutRefused, SettingsError
-from postroom.schedule import Missed, Schedule, check_missed
+from postroom.policies.schedule import Missed, Schedule, check_missed
 from postroom.store import Writer
 from postroom.tasks.options import TaskOptions, check_task_options
 from postroom.tasks.task import BaseTask, Put, Task, registration_of

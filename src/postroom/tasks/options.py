@@ -11,7 +11,7 @@ from postroom._internal.durations import Duration, to_timedelta
 from postroom.consumer import Consumer
 from postroom.consumer.result import Action
 from postroom.errors import SettingsError
-from postroom.retry import RetryPolicy
+from postroom.policies.retry import RetryPolicy
 
 _FROM_CELERY = {
     "autoretry_for": "errors=",

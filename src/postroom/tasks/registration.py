@@ -13,8 +13,8 @@ from postroom.consumer.handler_functions import is_async
 from postroom.consumer.task_rules import ERROR, HOOK_SUFFIX, POSITIONAL, TaskRules
 from postroom.errors import SettingsError
 from postroom.message import Message
-from postroom.route import local_type
-from postroom.schedule import Missed, Schedule
+from postroom.policies.route import local_type
+from postroom.policies.schedule import Missed, Schedule
 from postroom.store.tasks import TICK
 from postroom.tasks.annotations import asks_for_transaction, context_parameter
 from postroom.tasks.arguments import Arguments, is_required

@@ -26,7 +26,7 @@ from postroom.consumer.task_rules import MODULE, POSITIONAL, UNSET
 from postroom.errors import SettingsError
 from postroom.message import Message
 from postroom.outbox import QueuedMessages
-from postroom.schedule import Missed, Schedule
+from postroom.policies.schedule import Missed, Schedule
 from postroom.tasks.options import DeferOptions, TaskOptions, put_options_of, refuse_unknown
 
 if TYPE_CHECKING:

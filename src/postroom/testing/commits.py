@@ -11,7 +11,7 @@ from sqlalchemy.engine import RootTransaction, Transaction
 from sqlalchemy.orm import SessionTransaction
 from sqlalchemy.util.concurrency import await_only, in_greenlet
 
-from postroom.connections.sqlalchemy_sessions import outer_transactions
+from postroom.connections.sqlalchemy.sessions import outer_transactions
 
 _is_committing = ContextVar("postroom_is_committing", default=False)
 

@@ -20,9 +20,9 @@ from postroom.consumer.transactions.executor import Executor
 from postroom.errors import NoTransaction, SettingsError
 from postroom.events import ConsumerPaused, DeadLettered, Event, HandlerFailed, Warned
 from postroom.message import Message
+from postroom.policies.retry import RetryPolicy
+from postroom.policies.route import DEFAULT_BROKER
 from postroom.process.loops import for_handlers
-from postroom.retry import RetryPolicy
-from postroom.route import DEFAULT_BROKER
 from postroom.testing.delivering import ImmediateConsumer, deliver
 from postroom.testing.effects import record_effects
 from postroom.testing.effects.recorder import Effect, allow_list

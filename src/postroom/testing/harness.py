@@ -29,8 +29,8 @@ from postroom.drivers import store_of
 from postroom.errors import SettingsError, StoreError
 from postroom.events import ConsumerPaused, DeadLettered, Event, HandlerFailed
 from postroom.message import Entry, Message, State
+from postroom.policies.route import DEFAULT_BROKER
 from postroom.process.loops import for_handlers
-from postroom.route import DEFAULT_BROKER
 from postroom.store import Addressed, Query, Store, inbox_route
 from postroom.testing.assertions import PutAssertions, Record, snapshot
 from postroom.testing.delivering import ImmediateConsumer, deliver, runnable

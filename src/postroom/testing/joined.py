@@ -12,7 +12,7 @@ from sqlalchemy.orm import sessionmaker
 
 from postroom.app import Postroom
 from postroom.app.wiring import resources_of
-from postroom.connections.sqlalchemy_sessions import INTERNAL
+from postroom.connections.sqlalchemy.sessions import INTERNAL
 from postroom.consumer import Consumer
 from postroom.errors import SettingsError
 from postroom.message import Entry

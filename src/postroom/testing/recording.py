@@ -11,7 +11,7 @@ from postroom.codecs.encoding import PutOptions
 from postroom.connections.await_check import must_await
 from postroom.message import Limits, Message
 from postroom.outbox import SyncOutbox
-from postroom.route import Routes
+from postroom.policies.route import Routes
 from postroom.stores.memory import MemoryStore
 from postroom.testing.assertions import PutAssertions, Record, snapshot
 

@@ -6,12 +6,12 @@ Foreign text goes through `printable`: one lone surrogate would fail the export 
 import traceback
 from collections.abc import Sequence
 
+from postroom._internal.printable import printable
 from postroom._internal.redact import redacted
-from postroom._printable import printable
-from postroom.chain import CORRELATION
-from postroom.connections.redaction import error_text, redact_error
+from postroom.connections.failures.redaction import error_text, redact_error
 from postroom.errors import Undecodable, UnknownType
 from postroom.message import Message
+from postroom.message.chain import CORRELATION
 
 Attributes = dict[str, str | int]
 

@@ -76,7 +76,7 @@ class Tracer:
 def report(error: Exception) -> None:
     """Log the first error of each class only, because it may recur for every message."""
     from postroom._internal.sensitive_errors import without_frames  # noqa: PLC0415
-    from postroom.connections.redaction import error_text  # noqa: PLC0415 - only for errors
+    from postroom.connections.failures.redaction import error_text  # noqa: PLC0415 - only for errors
 
     if type(error) not in _reported:
         _reported.add(type(error))

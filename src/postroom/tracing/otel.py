@@ -10,8 +10,10 @@ from importlib.metadata import version
 from opentelemetry import trace
 from opentelemetry.trace import Link, Span, SpanKind, get_current_span, set_span_in_context
 
-from postroom._printable import printable
-from postroom.chain import (
+from postroom._internal.printable import printable
+from postroom.errors import NotAttempted
+from postroom.message import Entry, Message
+from postroom.message.chain import (
     TRACEPARENT,
     TraceHeaders,
     accepts_trace,
@@ -20,8 +22,6 @@ from postroom.chain import (
     trace_of_cause,
     with_trace,
 )
-from postroom.errors import NotAttempted
-from postroom.message import Entry, Message
 from postroom.tracing import attributes, spans
 from postroom.tracing.attributes import Attributes
 from postroom.tracing.interface import NO_BLOCK, NO_SPAN, Block, ProcessSpan, Tracer, report

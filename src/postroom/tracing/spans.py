@@ -27,7 +27,7 @@ from opentelemetry.trace import (
     set_span_in_context,
 )
 
-from postroom.chain import TraceHeaders
+from postroom.message.chain import TraceHeaders
 from postroom.tracing.attributes import of_exception
 from postroom.tracing.interface import NO_BLOCK, Block, ProcessSpan, report
 

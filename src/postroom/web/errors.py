@@ -2,7 +2,7 @@
 
 from postroom._internal.logs import get_logger
 from postroom._internal.redact import redacted
-from postroom.connections.redaction import redact_error
+from postroom.connections.failures.redaction import redact_error
 from postroom.errors import (
     BrokerError,
     ConsumerNotFound,

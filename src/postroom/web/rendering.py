@@ -15,7 +15,7 @@ from postroom._internal.redact import redacted
 from postroom._internal.store_clock import store_now
 from postroom.desk.running_rows import shown_state
 from postroom.operations.notices import first_line, has_outage
-from postroom.route import type_title
+from postroom.policies.route import type_title
 from postroom.store import consumer_of, inbox_route
 
 HEADERS = {

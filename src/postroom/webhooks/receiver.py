@@ -13,7 +13,7 @@ from postroom.connections import persistently, persistently_async
 from postroom.connections.at_once import Awaited, at_once
 from postroom.connections.captures import captures
 from postroom.connections.detect import SUPPRESSED, raises_commit_errors
-from postroom.connections.outages import caused_by_setup
+from postroom.connections.failures.outages import caused_by_setup
 from postroom.connections.transaction import JoinedTransaction, join, join_async
 from postroom.consumer import Consumer
 from postroom.consumer.failures import reason_without_sql

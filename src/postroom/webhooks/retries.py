@@ -4,7 +4,7 @@ from datetime import timedelta
 from http import HTTPStatus
 from typing import TYPE_CHECKING
 
-from postroom.retry import RetryAfter, RetryPolicy, delay_of
+from postroom.policies.retry import RetryAfter, RetryPolicy, delay_of
 from postroom.webhooks.errors import EndpointGone, WebhookFailed
 
 if TYPE_CHECKING:

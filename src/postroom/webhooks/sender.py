@@ -18,7 +18,6 @@ from importlib.util import find_spec
 from typing import Any, Unpack
 from weakref import WeakValueDictionary
 
-from postroom._derived_ids import follow_up_id, requested_ids
 from postroom._internal.cache import BoundedCache
 from postroom._internal.endpoint import Endpoint
 from postroom._internal.logs import warn_once
@@ -32,8 +31,9 @@ from postroom.consumer import AsyncCallContext
 from postroom.consumer.options import ConsumerArguments
 from postroom.errors import InvalidMessage, SettingsError
 from postroom.message import SENSITIVE, Codec, Message, is_sensitive
-from postroom.retry import RetryPolicy
-from postroom.route import local_type
+from postroom.message.derived_ids import follow_up_id, requested_ids
+from postroom.policies.retry import RetryPolicy
+from postroom.policies.route import local_type
 from postroom.webhooks.addresses import AddressGuard, Resolver, resolve
 from postroom.webhooks.errors import EndpointGone, WebhookFailed
 from postroom.webhooks.retries import RetriesEndedError, failure_of

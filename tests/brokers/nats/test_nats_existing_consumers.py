@@ -9,7 +9,7 @@ from postroom.brokers.nats import NatsBroker
 from postroom.brokers.nats.mapping import ParsedMessage
 from postroom.errors import RefusedForGood, RefusedForNow, SettingsError, TopologyMissing
 from postroom.message import FIELDS
-from postroom.route import introduce_route
+from postroom.policies.route import introduce_route
 from tests.brokers.nats.fixtures import broker, client, outcome, theirs, topic
 from tests.brokers.nats.own_server import own, running
 from tests.brokers.producing import (

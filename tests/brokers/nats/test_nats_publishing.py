@@ -9,7 +9,6 @@ from typing import Any
 import pytest
 from nats.js.errors import NotFoundError
 
-from postroom._cloudevents import event_of
 from postroom.brokers.nats import NatsBroker
 from postroom.brokers.nats.transport import RawMessage
 from postroom.errors import (
@@ -21,6 +20,7 @@ from postroom.errors import (
     TopologyMissing,
 )
 from postroom.message import new_id_text
+from postroom.message.cloudevents import event_of
 from postroom.testing.conformance.broker_stage import drain
 from tests.brokers.nats.fixtures import (
     SHORT,

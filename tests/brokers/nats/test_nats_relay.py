@@ -13,8 +13,8 @@ from postroom.connections import sqlite3_transactions
 from postroom.consumer import Consumer, Context
 from postroom.message import Message, State
 from postroom.outbox import SyncOutbox
+from postroom.policies.route import Route, Routes
 from postroom.relay import Relay, RelayOptions
-from postroom.route import Route, Routes
 from postroom.store import Query
 from postroom.stores.memory import MemoryStore
 from postroom.stores.sqlite import SqliteStore

@@ -15,8 +15,8 @@ from postroom import events
 from postroom.brokers.rabbitmq import RabbitmqBroker
 from postroom.message import Limits, Message, State
 from postroom.outbox import SyncOutbox
+from postroom.policies.route import Route, Routes
 from postroom.relay import Relay
-from postroom.route import Route, Routes
 from postroom.store import Query
 from postroom.stores.memory import MemoryStore
 from tests.brokers.rabbitmq.fixtures import TOPIC, at_port, bound_queue, clients, count, do
@@ -256,7 +256,7 @@ def test_until_empty_waits_for_the_retries_of_the_broker(
 
             from postroom import Consumer
             from postroom.connections import sqlite3_transactions
-            from postroom.retry import Backoff, RetryPolicy
+            from postroom.policies.retry import Backoff, RetryPolicy
             from postroom.stores.sqlite import SqliteStore
 
             consumer = Consumer(

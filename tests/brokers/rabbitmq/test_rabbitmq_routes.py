@@ -10,7 +10,7 @@ import pytest
 from postroom import Route, Source
 from postroom.brokers.rabbitmq import RabbitmqBroker
 from postroom.errors import OutcomeUnknown, RefusedForGood, RefusedForNow, SettingsError
-from postroom.route import introduce_route
+from postroom.policies.route import introduce_route
 from tests.brokers.rabbitmq.fixtures import (
     TIMEOUT,
     TOPIC,

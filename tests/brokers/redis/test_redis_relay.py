@@ -15,9 +15,9 @@ from postroom.consumer import Consumer
 from postroom.lab.servers.redis import RedisServer
 from postroom.message import Message, State
 from postroom.outbox import SyncOutbox
+from postroom.policies.retry import Backoff, RetryPolicy
+from postroom.policies.route import Route, Routes
 from postroom.relay import Relay, RelayOptions
-from postroom.retry import Backoff, RetryPolicy
-from postroom.route import Route, Routes
 from postroom.store import Query
 from postroom.stores.memory import MemoryStore
 from postroom.stores.sqlite import SqliteStore

@@ -19,9 +19,9 @@ from postroom.errors import (
 )
 from postroom.message import State, new_id
 from postroom.operations import Operations, Selection
+from postroom.policies.retry import RetryPolicy
+from postroom.policies.route import Route, Routes
 from postroom.relay import Relay
-from postroom.retry import RetryPolicy
-from postroom.route import Route, Routes
 from postroom.store import Query
 from tests.brokers.relaying import SOON, settled
 from tests.brokers.sqs.fixtures import (

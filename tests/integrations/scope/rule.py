@@ -8,7 +8,7 @@ from functools import wraps
 
 from postroom import Backoff, RetryPolicy, events
 from postroom.message import Message
-from postroom.route import local_type
+from postroom.policies.route import local_type
 from postroom.store import Query, inbox_route
 from postroom.store.tasks import ScheduleRecord
 from postroom.webhooks import GitHub, WebhookReceiver

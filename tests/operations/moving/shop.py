@@ -18,7 +18,7 @@ from postroom.errors import Undecodable, UnknownType
 from postroom.message import State
 from postroom.operations import Operations, Selection
 from postroom.operations.changes import drain
-from postroom.retry import RetryAfter
+from postroom.policies.retry import RetryAfter
 from postroom.store import Query, inbox_route
 from tests.support import mysql, postgresql
 from tests.support.waiting import until

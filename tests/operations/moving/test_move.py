@@ -6,7 +6,6 @@ import pytest
 from sqlalchemy import text
 
 from postroom import IgnoreStale, Route, Source, ids
-from postroom._gap_log import RECORDED, write_gap
 from postroom.app.wiring import resources_of
 from postroom.broker import Gap
 from postroom.connections import run
@@ -15,6 +14,7 @@ from postroom.message import State
 from postroom.operations import Operations
 from postroom.store import inbox_route, periodic_route
 from postroom.store.consumers import ConsumerRecord
+from postroom.store.gap_log import RECORDED, write_gap
 from tests.operations.moving.shop import (
     ACTOR,
     IGNORES,

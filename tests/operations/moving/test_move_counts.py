@@ -22,7 +22,7 @@ from postroom.operations import Operations
 from postroom.operations.changes.drain import group_queues
 from postroom.operations.changes.move_backlog import BacklogMove
 from postroom.operations.changes.retire import Retirement
-from postroom.retry import RetryAfter
+from postroom.policies.retry import RetryAfter
 from postroom.stores.sql.moving import SqlConsumerTables
 from postroom.stores.sql.store import SqlStore
 from postroom.stores.sqlite import SqliteStore

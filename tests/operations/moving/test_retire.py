@@ -5,13 +5,13 @@ from datetime import timedelta
 import pytest
 
 from postroom import Source
-from postroom._gap_log import RECORDED, write_gap
 from postroom.app.wiring import resources_of
 from postroom.broker import Gap
 from postroom.errors import ConsumerNotFound, InvalidOperation, Undecodable
 from postroom.operations import Operations
 from postroom.operations.changes.drain import group_queues
 from postroom.store import inbox_route
+from postroom.store.gap_log import RECORDED, write_gap
 from tests.operations.moving.shop import (
     ACTOR,
     on,

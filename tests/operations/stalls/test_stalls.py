@@ -22,7 +22,7 @@ from postroom.operations.status import stalls
 from postroom.operations.status.doctor import fix_for
 from postroom.operations.status.model import Overview
 from postroom.operations.status.reader import StatusReader
-from postroom.retry import Backoff
+from postroom.policies.retry import Backoff
 from postroom.store import Query
 from postroom.store.workers import HandlerStats
 from postroom.stores.memory import MemoryStore

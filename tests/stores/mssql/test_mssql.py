@@ -10,7 +10,7 @@ import pytest
 from pymssql import _mssql
 
 from postroom import Message
-from postroom.connections.sqlstates import is_transient
+from postroom.connections.failures.sqlstates import is_transient
 from postroom.drivers import open_store
 from postroom.errors import SettingsError, StoreError, StoreUnavailable
 from postroom.store import Addressed

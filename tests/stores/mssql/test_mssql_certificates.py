@@ -13,9 +13,9 @@ import pytest
 from sqlalchemy import create_engine
 from sqlalchemy.exc import OperationalError
 
+from postroom.app.engine.client_options import connect_like_store
 from postroom.drivers import open_store
 from postroom.errors import StoreError, StoreUnavailable
-from postroom.sessions.client_options import connect_like_store
 from tests.support.certificates import certificates
 
 DRIVER_18 = "driver=ODBC+Driver+18+for+SQL+Server"

@@ -4,7 +4,7 @@ from datetime import timedelta
 
 import pytest
 
-from postroom._observers import Observers
+from postroom.events.observers import Observers
 from postroom.lab.servers.proxy import Proxy
 from postroom.operations.status.failover import failover_notices
 from postroom.relay.server_watch import ServerWatch

@@ -8,7 +8,7 @@ import pymysql
 import pytest
 from asyncmy.constants.CLIENT import FOUND_ROWS
 
-from postroom.connections.redaction import error_text
+from postroom.connections.failures.redaction import error_text
 from postroom.message import Message, State
 from postroom.operations.dead.causes import cause_of
 from postroom.store import Kept, Query

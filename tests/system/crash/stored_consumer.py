@@ -11,7 +11,7 @@ import asyncpg
 
 from postroom import Consumer, Postroom, Settings
 from postroom.connections import asyncpg_transactions
-from postroom.retry import Backoff, RetryPolicy
+from postroom.policies.retry import Backoff, RetryPolicy
 from tests.compat.connections import execute, transactions
 
 

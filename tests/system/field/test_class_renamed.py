@@ -15,8 +15,8 @@ from postroom.consumer import AsyncContext, Consumer
 from postroom.events import Event
 from postroom.message import State, message, upcast
 from postroom.outbox import Outbox
+from postroom.policies.retry import Backoff, RetryPolicy
 from postroom.relay import Relay
-from postroom.retry import Backoff, RetryPolicy
 from postroom.store import Query
 from postroom.stores.memory import MemoryStore, MemoryTransaction
 

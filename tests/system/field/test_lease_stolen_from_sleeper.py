@@ -15,9 +15,9 @@ import pytest
 
 from postroom.message import Message, State
 from postroom.outbox import SyncOutbox
+from postroom.policies.retry import Backoff, RetryPolicy
+from postroom.policies.route import Route, Routes
 from postroom.relay import Relay, RelayOptions
-from postroom.retry import Backoff, RetryPolicy
-from postroom.route import Route, Routes
 from postroom.store import Query, Store
 from postroom.testing.scripted import ScriptedBroker
 from tests.system.field.conftest import Shop

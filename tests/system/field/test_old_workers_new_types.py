@@ -17,7 +17,7 @@ from postroom.brokers.rabbitmq import RabbitmqBroker
 from postroom.brokers.sqlite import EmbeddedBroker
 from postroom.connections import sqlite3_transactions
 from postroom.message import Message, State, message
-from postroom.retry import Backoff
+from postroom.policies.retry import Backoff
 from postroom.store import Query
 from tests.support import rabbitmq
 from tests.support.servers import needed, rabbitmq_servers

@@ -11,7 +11,7 @@ import pytest
 
 from postroom.desk.desk import Desk
 from postroom.message import State
-from postroom.retry import Backoff, RetryPolicy
+from postroom.policies.retry import Backoff, RetryPolicy
 from postroom.store import Query
 from tests.relay.conftest import Stage, clock, note, stage
 

@@ -19,7 +19,7 @@ from postroom.connections import run, sqlite3_transactions
 from postroom.consumer import Mode
 from postroom.drivers import open_broker
 from postroom.message import Message
-from postroom.retry import Backoff, RetryPolicy
+from postroom.policies.retry import Backoff, RetryPolicy
 from postroom.store import Store
 from postroom.store.statement import Statement
 from postroom.stores.mysql import MysqlStore

@@ -18,14 +18,14 @@ import sqlalchemy as sa
 from sqlalchemy.ext.asyncio import create_async_engine
 
 from postroom import Postroom, Settings, connections
-from postroom.connections.outages import outage
-from postroom.connections.sqlstates import is_transient
+from postroom.connections.failures.outages import outage
+from postroom.connections.failures.sqlstates import is_transient
 from postroom.consumer import Consumer
 from postroom.drivers import open_broker, open_store
 from postroom.errors import BrokerUnavailable, OutcomeUnknown, StoreUnavailable
 from postroom.lab.servers.kafka import any_server
 from postroom.message import Message
-from postroom.retry import Backoff, RetryPolicy
+from postroom.policies.retry import Backoff, RetryPolicy
 from tests.stores.mysql.fixtures import script
 from tests.support import mysql, postgresql
 from tests.support.broker_urls import OPTIONS

@@ -30,7 +30,6 @@ from urllib.parse import parse_qsl
 
 from confluent_kafka import KafkaError, KafkaException
 
-from postroom._gap_log import UncheckedGaps
 from postroom._internal.clock import check_span, span, to_micros
 from postroom._internal.logs import get_logger
 from postroom._internal.store_clock import store_now
@@ -85,6 +84,7 @@ from postroom.diagnostics import Problem
 from postroom.errors import BrokerError, BrokerUnavailable, InvalidOperation, SettingsError
 from postroom.message import Message
 from postroom.store.external import Published
+from postroom.store.gap_log import UncheckedGaps
 
 _log = get_logger("postroom.kafka")
 _CHECK_INTERVAL = 5.0

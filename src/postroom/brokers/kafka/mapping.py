@@ -17,7 +17,6 @@ from functools import lru_cache
 from typing import Any, NamedTuple
 from zlib import crc32
 
-from postroom._cloudevents import OURS, SPECVERSION, Binding
 from postroom._internal.clock import nearest_moment, to_micros
 from postroom.broker_fields import BrokerFields, Value
 from postroom.brokers.mapping import decode_text, invalid_unicode, is_binary
@@ -25,6 +24,7 @@ from postroom.codecs import received
 from postroom.codecs.validation import MAX_KEY_BYTES
 from postroom.errors import RefusedForGood
 from postroom.message import FIELDS, NO_HEADERS, SENSITIVE, Message
+from postroom.message.cloudevents import OURS, SPECVERSION, Binding
 
 PREFIX = "postroom-"
 ID, TYPE, CONTENT_TYPE = "postroom-id", "postroom-type", "postroom-content-type"

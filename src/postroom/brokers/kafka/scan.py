@@ -24,8 +24,8 @@ from postroom.brokers.kafka.mapping import (
 )
 from postroom.brokers.kafka.offsets import PartitionId, offsets_at, retained_offsets
 from postroom.brokers.kafka.topics import Topic
-from postroom.chain import OUTBOX
 from postroom.errors import BrokerUnavailable
+from postroom.message.chain import OUTBOX
 from postroom.store.external import Published
 
 _BATCH, _BATCH_BYTES = 2000, 16_777_216

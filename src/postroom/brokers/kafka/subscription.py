@@ -7,8 +7,8 @@ from datetime import datetime, timedelta
 from typing import Any
 
 from postroom._internal.clock import LONGEST, nearest_moment
+from postroom._internal.printable import printable
 from postroom._internal.tasks import wait_at_most
-from postroom._printable import printable
 from postroom.broker import Source
 from postroom.brokers.kafka.mapping import (
     message_of,

@@ -6,7 +6,6 @@ from dataclasses import replace
 from datetime import datetime
 from typing import Any, NamedTuple
 
-from postroom._gap_log import UncheckedGaps
 from postroom._internal.logs import get_logger
 from postroom.broker import ALL_TOPICS, DeadLetter, QueueStatus
 from postroom.brokers.client import selection, take
@@ -22,6 +21,7 @@ from postroom.brokers.nats.partition import Members
 from postroom.brokers.nats.topology import Names, TopologyOptions, filters, set_filters
 from postroom.brokers.partitions import partition_of, total
 from postroom.errors import RefusedForGood, TopologyMissing
+from postroom.store.gap_log import UncheckedGaps
 
 _log = get_logger(__name__)
 

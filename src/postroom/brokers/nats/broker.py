@@ -20,7 +20,6 @@ from itertools import count, starmap
 from typing import Any
 from uuid import uuid4
 
-from postroom._gap_log import UncheckedGaps
 from postroom.broker import (
     BrokerFeatures,
     DeadLetter,
@@ -77,6 +76,7 @@ from postroom.errors import (
     SettingsError,
 )
 from postroom.message import Message
+from postroom.store.gap_log import UncheckedGaps
 from postroom.store.lane import lane_of
 
 _REASON_BYTES = 8192

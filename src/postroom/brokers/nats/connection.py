@@ -17,8 +17,8 @@ from nats.aio.client import RawCredentials
 
 from postroom._internal.clock import check_span
 from postroom._internal.credentials import REFUSED
+from postroom._internal.printable import printable
 from postroom._internal.redact import redacted
-from postroom._printable import printable
 from postroom.brokers.client import check_connect_timeout, check_version, respond_within
 from postroom.brokers.nats.mapping import EncodedMessage, is_subject
 from postroom.brokers.nats.transport import NO_TLS, RawClient, RawMessage, SocketTransport

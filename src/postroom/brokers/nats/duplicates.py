@@ -9,8 +9,8 @@ from postroom.brokers.mapping import has_random_id
 from postroom.brokers.nats.connection import Connection, NotPermitted
 from postroom.brokers.nats.jetstream import JetStream, StoredMessage
 from postroom.brokers.nats.mapping import ParsedMessage, id_scope
-from postroom.chain import OUTBOX
 from postroom.message import Message
+from postroom.message.chain import OUTBOX
 
 _log = get_logger(__name__)
 

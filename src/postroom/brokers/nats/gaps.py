@@ -50,7 +50,6 @@ from datetime import datetime
 from hashlib import sha256
 from typing import Any, Self
 
-from postroom._gap_log import NOT_CHECKED_WARNING, UncheckedGaps
 from postroom._internal.logs import get_logger
 from postroom._internal.tasks import cancel_until_done
 from postroom.broker import Gap
@@ -60,6 +59,7 @@ from postroom.brokers.nats.failures import ApiFactory
 from postroom.brokers.nats.jetstream import JetStream, StoredMessage, any_covers, moment
 from postroom.brokers.nats.topology import Names, filters, stored_subjects
 from postroom.errors import BrokerUnavailable, TopologyMissing
+from postroom.store.gap_log import NOT_CHECKED_WARNING, UncheckedGaps
 
 Info = Mapping[str, Any]
 _log = get_logger(__name__)

@@ -8,9 +8,9 @@ import re
 from functools import lru_cache
 from urllib.parse import quote, unquote_to_bytes
 
-from postroom._cloudevents import Binding
 from postroom.brokers.mapping import decode_text
 from postroom.errors import RefusedForGood
+from postroom.message.cloudevents import Binding
 
 VERSION_LINE = b"NATS/1.0\r\n"
 MAX_BYTES = 65_535

@@ -6,7 +6,7 @@ from collections.abc import Mapping, Sequence
 from datetime import UTC, datetime
 from typing import Any, NamedTuple
 
-from postroom._printable import printable
+from postroom._internal.printable import printable
 from postroom.broker import APPLY
 from postroom.brokers.client import StorageFull
 from postroom.brokers.nats.connection import Connection, NoResponders

@@ -12,7 +12,6 @@ from functools import lru_cache
 from hashlib import sha256
 from typing import NamedTuple
 
-from postroom._cloudevents import OURS, SPECVERSION
 from postroom._internal.clock import to_micros
 from postroom.brokers.mapping import (
     INT64,
@@ -38,6 +37,7 @@ from postroom.codecs.envelope import ENVELOPE
 from postroom.codecs.validation import RESERVED
 from postroom.errors import RefusedForGood
 from postroom.message import FIELDS, NO_HEADERS, REPLAY, Message
+from postroom.message.cloudevents import OURS, SPECVERSION
 
 NATIVE_ID = b"Nats-Msg-Id"
 """Holds the message id; the server deduplicates by it within the stream's `duplicate_window`."""

@@ -6,7 +6,7 @@ import re
 from collections import deque
 from collections.abc import Awaitable, Callable, Sequence
 
-from postroom._printable import printable
+from postroom._internal.printable import printable
 from postroom.brokers.nats.connection import NO_RESPONDERS, Closed, Connection
 from postroom.brokers.nats.mapping import EncodedMessage
 from postroom.brokers.nats.transport import RawMessage

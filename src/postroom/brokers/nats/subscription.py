@@ -12,8 +12,8 @@ from typing import Any
 from uuid import uuid4
 
 from postroom._internal.clock import LONGEST, SystemClock, nearest_moment
+from postroom._internal.printable import printable
 from postroom._internal.store_clock import store_now
-from postroom._printable import printable
 from postroom.broker import APPLY
 from postroom.brokers.client import StorageFull
 from postroom.brokers.nats.client import Client

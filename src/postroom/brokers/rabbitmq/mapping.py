@@ -36,7 +36,6 @@ from functools import lru_cache, partial
 from hashlib import sha256
 from zlib import crc32
 
-from postroom._cloudevents import OURS, Binding
 from postroom._internal.clock import nearest_moment, to_micros
 from postroom.broker_fields import BrokerFields, Value
 from postroom.brokers.mapping import decode_text, invalid_unicode, parse_int64
@@ -53,6 +52,7 @@ from postroom.brokers.rabbitmq.frames import Properties, Table, number_value, te
 from postroom.codecs import received
 from postroom.errors import RefusedForGood
 from postroom.message import FIELDS, NO_HEADERS, SENSITIVE, Message
+from postroom.message.cloudevents import OURS, Binding
 from postroom.store.lane import LANES, lane_of
 
 PREFIX = "postroom-"

@@ -13,9 +13,9 @@ from pamqp import commands
 
 from postroom._internal.clock import LONGEST, to_micros
 from postroom._internal.logs import get_logger
+from postroom._internal.printable import printable
 from postroom._internal.store_clock import store_now
 from postroom._internal.tasks import wait_at_most
-from postroom._printable import printable
 from postroom.brokers.rabbitmq import frames, mapping
 from postroom.brokers.rabbitmq.acks import AckBuffer
 from postroom.brokers.rabbitmq.channel import Channel, Closed, RawMessage

@@ -7,7 +7,6 @@ from typing import Any
 
 from redis.exceptions import ResponseError
 
-from postroom._gap_log import UncheckedGaps
 from postroom._internal.clock import nearest_moment
 from postroom._internal.logs import get_logger
 from postroom.broker import ALL_TOPICS, DeadLetter, Gap, QueueStatus, Sample
@@ -25,6 +24,7 @@ from postroom.brokers.redis.partition import Members
 from postroom.brokers.redis.protocol import command
 from postroom.brokers.redis.topology import DELAYED, REQUEUED, Names
 from postroom.errors import InvalidOperation
+from postroom.store.gap_log import UncheckedGaps
 
 _log = get_logger(__name__)
 

@@ -11,7 +11,6 @@ from itertools import count
 from secrets import token_hex
 from typing import Literal
 
-from postroom._gap_log import UncheckedGaps
 from postroom._internal.clock import check_span
 from postroom.broker import (
     APPLY,
@@ -63,6 +62,7 @@ from postroom.errors import (
     TopologyMissing,
 )
 from postroom.message import Message
+from postroom.store.gap_log import UncheckedGaps
 
 _AnySubscription = Subscription | PartitionedSubscription[RedisDelivery]
 

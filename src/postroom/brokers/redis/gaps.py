@@ -22,7 +22,6 @@ from collections import Counter
 from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 from contextlib import suppress
 
-from postroom._gap_log import NOT_CHECKED_WARNING
 from postroom._internal.logs import get_logger
 from postroom.broker import Gap
 from postroom.brokers.redis import scripts
@@ -30,6 +29,7 @@ from postroom.brokers.redis.client import Client
 from postroom.brokers.redis.protocol import describe
 from postroom.brokers.redis.topology import Names
 from postroom.errors import BrokerUnavailable
+from postroom.store.gap_log import NOT_CHECKED_WARNING
 
 _log = get_logger(__name__)
 _CHECK_INTERVAL = 0.1

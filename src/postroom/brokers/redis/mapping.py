@@ -15,7 +15,6 @@ from functools import lru_cache
 from hashlib import sha256
 from itertools import takewhile
 
-from postroom._cloudevents import SPECVERSION, Binding
 from postroom._internal.clock import nearest_moment, to_micros
 from postroom.broker import Source
 from postroom.brokers.mapping import decode_text, invalid_unicode, is_binary, set_received_fields
@@ -26,6 +25,7 @@ from postroom.codecs.decoding import TEXT_FIELDS
 from postroom.codecs.validation import RESERVED
 from postroom.errors import RefusedForGood
 from postroom.message import FIELDS, NO_HEADERS, SENSITIVE, Message
+from postroom.message.cloudevents import SPECVERSION, Binding
 
 ID, TYPE, CONTENT_TYPE, PAYLOAD = b"id", b"type", b"content_type", b"payload"
 KEY, VERSION = b"key", b"version"

@@ -11,7 +11,6 @@ same message.
 
 import msgspec
 
-from postroom._cloudevents import OURS
 from postroom._internal.clock import to_micros
 from postroom.brokers.mapping import INT64, invalid_unicode
 from postroom.brokers.redis import mapping
@@ -20,6 +19,7 @@ from postroom.codecs.errors import JSON_ERRORS
 from postroom.codecs.validation import RESERVED
 from postroom.errors import RefusedForGood
 from postroom.message import Message
+from postroom.message.cloudevents import OURS
 
 _members = msgspec.json.Decoder(dict[str, msgspec.Raw]).decode
 _string = msgspec.json.Decoder(str).decode

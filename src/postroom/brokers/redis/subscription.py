@@ -7,9 +7,9 @@ from datetime import datetime, timedelta
 from typing import Any, Self
 
 from postroom._internal.clock import LONGEST, SystemClock, nearest_moment
+from postroom._internal.printable import printable
 from postroom._internal.store_clock import store_now
 from postroom._internal.tasks import wait_at_most
-from postroom._printable import printable
 from postroom.broker import Gap
 from postroom.brokers.mapping import decode_text
 from postroom.brokers.redis import mapping

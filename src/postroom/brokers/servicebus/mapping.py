@@ -23,7 +23,6 @@ from typing import Any
 from azure.servicebus import ServiceBusMessage, ServiceBusReceivedMessage
 from azure.servicebus.amqp import AmqpAnnotatedMessage, AmqpMessageBodyType, AmqpMessageProperties
 
-from postroom._cloudevents import OURS, Binding
 from postroom._internal.clock import to_micros
 from postroom.broker_fields import Value
 from postroom.brokers.mapping import (
@@ -40,6 +39,7 @@ from postroom.brokers.servicebus.fields import fits
 from postroom.codecs import received
 from postroom.errors import RefusedForGood
 from postroom.message import FIELDS, NO_HEADERS, REPLAY, Message
+from postroom.message.cloudevents import OURS, Binding
 from postroom.store.lane import lane_of
 
 ID, KEY = "postroom-id", "postroom-key"

@@ -7,8 +7,8 @@ from datetime import UTC, datetime
 
 from azure.servicebus import ServiceBusReceivedMessage
 
+from postroom._internal.printable import printable
 from postroom._internal.store_clock import store_now
-from postroom._printable import printable
 from postroom.broker import DeadLetter
 from postroom.brokers.servicebus.mapping import DEAD_LETTER_PROPERTIES, decode, properties_of
 from postroom.brokers.servicebus.names import Source

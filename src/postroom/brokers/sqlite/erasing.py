@@ -5,7 +5,7 @@ from sqlite3 import Connection
 
 from postroom.brokers.sqlite.deliveries import withdraw
 from postroom.brokers.sqlite.mapping import COLUMNS, from_row
-from postroom.chain import OUTBOX
+from postroom.message.chain import OUTBOX
 from postroom.store.erasing import BrokerCopy, Subject
 
 # The key of a foreign CloudEvent is only in its headers or its envelope.

@@ -12,9 +12,9 @@ from uuid import uuid4
 
 from postroom._internal.clock import nearest_moment, to_micros
 from postroom._internal.logs import get_logger
+from postroom._internal.printable import printable
 from postroom._internal.store_clock import store_now
 from postroom._internal.tasks import for_each, to_its_end
-from postroom._printable import printable
 from postroom.broker import DeadLetter
 from postroom.brokers.client import hashed_position
 from postroom.brokers.mapping import parse_int64

@@ -8,7 +8,7 @@ from typing import Any
 from botocore import exceptions
 
 from postroom._internal.credentials import REFUSED
-from postroom._printable import printable
+from postroom._internal.printable import printable
 from postroom.errors import BrokerUnavailable, ListingUnavailable, TopologyMissing
 
 

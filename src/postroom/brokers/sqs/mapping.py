@@ -28,7 +28,6 @@ from typing import Any, Literal
 
 import msgspec
 
-from postroom._cloudevents import Binding
 from postroom._internal.clock import nearest_moment, to_micros
 from postroom._internal.logs import get_logger
 from postroom.broker import ALL_TOPICS
@@ -44,12 +43,20 @@ from postroom.brokers.sqs import fields
 from postroom.brokers.sqs.client import Fields
 from postroom.brokers.sqs.fields import BINARY, NUMBER, STRING, is_allowed
 from postroom.brokers.sqs.names import FIFO, Source
-from postroom.chain import CAUSATION, CHAIN, CORRELATION, DESTINATION, TRACEPARENT, TRACESTATE
 from postroom.codecs import received
 from postroom.codecs.foreign import SERVICE_ID, sender_id
 from postroom.codecs.validation import RESERVED
 from postroom.errors import RefusedForGood
 from postroom.message import FIELDS, NO_HEADERS, REPLAY, SENSITIVE, Message
+from postroom.message.chain import (
+    CAUSATION,
+    CHAIN,
+    CORRELATION,
+    DESTINATION,
+    TRACEPARENT,
+    TRACESTATE,
+)
+from postroom.message.cloudevents import Binding
 
 METADATA, TYPE = "postroom", "postroom-type"
 """The attributes of every message. The type is a copy, for filter policies."""

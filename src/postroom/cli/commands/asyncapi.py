@@ -12,7 +12,7 @@ from postroom.cli.output import eprint
 from postroom.cli.runtime import chosen_consumers, examples, global_options
 from postroom.errors import SettingsError
 from postroom.outboxes.outboxes import sample_of
-from postroom.route import Routes
+from postroom.policies.route import Routes
 
 app = typer.Typer()
 

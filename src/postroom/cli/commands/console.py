@@ -35,7 +35,7 @@ from postroom.cli.runtime import (
 )
 from postroom.errors import SettingsError
 from postroom.operations.members import AnyApp, AnyConsumer
-from postroom.route import DEFAULT_BROKER
+from postroom.policies.route import DEFAULT_BROKER
 
 app = typer.Typer()
 

@@ -19,7 +19,7 @@ from postroom.drivers import open_store
 from postroom.errors import ConsumerNotFound
 from postroom.operations import ConsumerChange, ConsumerChangeResult
 from postroom.operations.notices import counted
-from postroom.route import type_title
+from postroom.policies.route import type_title
 
 app = typer.Typer()
 

@@ -10,7 +10,6 @@ import typer
 from typer.core import TyperGroup
 
 from postroom._internal.redact import redacted
-from postroom.chain import POSITION
 from postroom.cli.dialog import Dialog
 from postroom.cli.exit_codes import CommandFailed, Exit, InvalidUsage, exit_code_for, suggesting
 from postroom.cli.filters import (
@@ -61,6 +60,7 @@ from postroom.errors import (
     OperationError,
     StoreError,
 )
+from postroom.message.chain import POSITION
 from postroom.operations import (
     Change,
     DeadMessage,
@@ -74,7 +74,7 @@ from postroom.operations.dead.sources import NEVER
 from postroom.operations.decoded import PayloadDecoder
 from postroom.operations.notices import broker_title, first_line
 from postroom.operations.selection import ALL
-from postroom.route import type_title
+from postroom.policies.route import type_title
 from postroom.store import route_title
 
 

@@ -28,7 +28,7 @@ from postroom.message import Entry, State
 from postroom.operations import Search, SearchResult, Selection
 from postroom.operations.dead.sources import NEVER
 from postroom.operations.notices import Notice, first_line
-from postroom.route import type_title
+from postroom.policies.route import type_title
 from postroom.store import route_title
 from postroom.store.external import error_of
 

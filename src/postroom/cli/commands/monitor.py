@@ -23,7 +23,7 @@ from postroom.cli.runtime import (
     stopped_by_signals,
     warn_of_new_broker,
 )
-from postroom.route import DEFAULT_BROKER
+from postroom.policies.route import DEFAULT_BROKER
 
 app = typer.Typer()
 

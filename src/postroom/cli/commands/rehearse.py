@@ -19,7 +19,7 @@ from postroom.errors import SettingsError
 from postroom.operations import Rehearsal, RehearsedType
 from postroom.operations.members import receiving_from
 from postroom.outboxes.outboxes import sample_of
-from postroom.route import type_title
+from postroom.policies.route import type_title
 
 app = typer.Typer()
 

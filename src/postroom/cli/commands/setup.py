@@ -39,7 +39,7 @@ from postroom.operations.members import AnyApp, AnyConsumer, belonging_to, for_o
 from postroom.operations.status.doctor import fix_for
 from postroom.operations.status.upgrade import require_startable
 from postroom.outboxes.outboxes import sample_of
-from postroom.route import DEFAULT_BROKER, Routes
+from postroom.policies.route import DEFAULT_BROKER, Routes
 from postroom.settings import FILE, PREFIX, Settings, resolve_sqlite_url
 
 app = typer.Typer()

@@ -44,7 +44,7 @@ from postroom.operations.members import for_outbox
 from postroom.operations.notices import first_line
 from postroom.operations.running import running_messages
 from postroom.operations.selection import UNSTORABLE, spellings
-from postroom.route import task_name
+from postroom.policies.route import task_name
 from postroom.store import consumer_of, inbox_route, route_title
 
 app = typer.Typer()

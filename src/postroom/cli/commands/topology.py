@@ -52,7 +52,7 @@ from postroom.errors import PostroomError, SettingsError
 from postroom.operations.members import AnyApp, AnyConsumer, outboxes_of
 from postroom.operations.notices import broker_title, counted
 from postroom.outboxes import Outboxes, TenantConsumer
-from postroom.route import DEFAULT_BROKER, Routes, introduce_route
+from postroom.policies.route import DEFAULT_BROKER, Routes, introduce_route
 from postroom.settings import Settings, require_broker
 
 app = typer.Typer()

@@ -63,7 +63,7 @@ from postroom.cli.supervisor import (
 )
 from postroom.cli.worker_limits import WorkerLimits
 from postroom.cli.worker_process import Launcher, Parent, is_command_line
-from postroom.connections.tracked_threads import TrackingExecutor
+from postroom.connections.handlers.tracked_threads import TrackingExecutor
 from postroom.consumer import Consumer
 from postroom.consumer.attempts.stopping import end_unfinished_handlers
 from postroom.consumer.derived import is_local

@@ -10,7 +10,7 @@ from postroom.cli.output import echo, eprint, format_time, printable
 from postroom.cli.suggestions import command_line
 from postroom.operations import DeadGroup, DeadGroups
 from postroom.operations.notices import counted
-from postroom.route import type_title
+from postroom.policies.route import type_title
 
 _CANARY = 5
 _LISTED = 5

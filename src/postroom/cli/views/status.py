@@ -21,7 +21,7 @@ from postroom.operations.status import skips
 from postroom.operations.status.model import Overview
 from postroom.operations.status.problems import sentence_of
 from postroom.operations.status.totals import totals
-from postroom.route import DEFAULT_BROKER, type_title
+from postroom.policies.route import DEFAULT_BROKER, type_title
 from postroom.store import Pause
 from postroom.store.lane import LANES
 from postroom.store.tasks import ScheduleRecord

@@ -12,8 +12,12 @@ from collections.abc import Awaitable, Callable
 from functools import partial
 
 from postroom import events
-from postroom.connections.commit_guard import CommitGuard, EndedByHandler, SavepointNeededError
-from postroom.connections.conflicts import conflict_delay, persistently_async
+from postroom.connections.failures.conflicts import conflict_delay, persistently_async
+from postroom.connections.handlers.commit_guard import (
+    CommitGuard,
+    EndedByHandler,
+    SavepointNeededError,
+)
 from postroom.consumer.attempts.admission import NOT_ADMITTED, NotAdmittedError
 from postroom.consumer.attempts.batches import Batches
 from postroom.consumer.attempts.calls import Calls

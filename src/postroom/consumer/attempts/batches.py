@@ -14,11 +14,9 @@ from functools import partial
 from typing import NamedTuple
 
 from postroom import events
-from postroom._derived_ids import refusing_puts_without_cause
-from postroom.chain import CHAIN, header_of, start_batch
 from postroom.connections import persistently_async
-from postroom.connections.commit_guard import CommitGuard, commits_blocked
-from postroom.connections.outages import conflict
+from postroom.connections.failures.outages import conflict
+from postroom.connections.handlers.commit_guard import CommitGuard, commits_blocked
 from postroom.consumer.attempts.admission import Admission, NotAdmittedError
 from postroom.consumer.attempts.classification import FailureClassifier
 from postroom.consumer.attempts.deduplication import Progress, is_cancelled
@@ -39,8 +37,10 @@ from postroom.consumer.transactions.executor import Transaction
 from postroom.consumer.transactions.locks import LockTimeoutError
 from postroom.inbox import SeenBefore
 from postroom.message import Message
+from postroom.message.chain import CHAIN, header_of, start_batch
+from postroom.message.derived_ids import refusing_puts_without_cause
+from postroom.policies.retry import RetryAfter
 from postroom.process.frames import clear_locals
-from postroom.retry import RetryAfter
 from postroom.tracing import NO_SPAN, ProcessSpan, tracer
 
 _NOT_ALL_NEW = "one message is a duplicate, or must wait for a stored message of its key"

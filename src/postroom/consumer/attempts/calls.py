@@ -26,13 +26,12 @@ from typing import Any
 
 from postroom import events
 from postroom._internal.cache import BoundedCache
-from postroom._printable import printable
-from postroom.chain import caused_by, clear_chain_block
+from postroom._internal.printable import printable
 from postroom.connections import persistently_async
 from postroom.connections.await_check import AwaitCheck
-from postroom.connections.call_scope import CallScope, call_sessions_of
-from postroom.connections.outages import caused_by_data
-from postroom.connections.tracked_threads import bypass_blocked_threads
+from postroom.connections.failures.outages import caused_by_data
+from postroom.connections.handlers.call_scope import CallScope, call_sessions_of
+from postroom.connections.handlers.tracked_threads import bypass_blocked_threads
 from postroom.consumer.attempts.deduplication import Progress
 from postroom.consumer.attempts.handler_threads import threads_of
 from postroom.consumer.attempts.parts import AttemptParts
@@ -50,10 +49,11 @@ from postroom.consumer.transactions.shared_steps import SharedStep
 from postroom.consumer.transactions.threads import ThreadJob, ThreadPool, Timeout
 from postroom.errors import StoreError, StoreUnavailable
 from postroom.message import Message
+from postroom.message.chain import caused_by, clear_chain_block
 from postroom.outbox import PreparedPut
+from postroom.policies.retry import RetryAfter
 from postroom.process.frames import clear_locals
 from postroom.process.handler_work import WorkingThread, work_of
-from postroom.retry import RetryAfter
 
 _LEASE_CHECK = 1.0
 """The longest time in seconds between two looks at the lease."""

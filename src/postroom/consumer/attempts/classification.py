@@ -11,9 +11,8 @@ from contextlib import suppress
 
 from postroom._internal.cache import BoundedCache
 from postroom._internal.clock import Clock
-from postroom._printable import printable
-from postroom.connections.commit_guard import EndedByHandler
-from postroom.connections.outages import (
+from postroom._internal.printable import printable
+from postroom.connections.failures.outages import (
     caused_by_data,
     caused_by_server,
     conflict,
@@ -22,6 +21,7 @@ from postroom.connections.outages import (
     outage,
     transaction_timed_out,
 )
+from postroom.connections.handlers.commit_guard import EndedByHandler
 from postroom.consumer.attempts.admission import NOT_ADMITTED, NotAdmittedError
 from postroom.consumer.attempts.calls import CallFailedError
 from postroom.consumer.attempts.deduplication import NotBegunError, is_cancelled
@@ -43,7 +43,7 @@ from postroom.consumer.transactions.locks import LockTimeoutError
 from postroom.consumer.versions import VersionGapError
 from postroom.errors import CodecUnavailable, HandlerTimeout, SettingsError
 from postroom.message import Message
-from postroom.retry import RetryAfter
+from postroom.policies.retry import RetryAfter
 from postroom.store.statement import Statement
 
 _MAX_UNCOUNTED = 5

@@ -17,7 +17,7 @@ from types import FrameType
 from typing import Any
 
 from postroom.connections.detect import CLIENT_PACKAGES, client_name
-from postroom.connections.interrupts import is_in_commit_hook, roll_back_from_outside
+from postroom.connections.handlers.interrupts import is_in_commit_hook, roll_back_from_outside
 from postroom.consumer.scope import ContextScope
 from postroom.process.frames import coroutine_frames, frames_from, module_of, thread_frames
 

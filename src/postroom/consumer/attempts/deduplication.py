@@ -13,8 +13,12 @@ from typing import NamedTuple, overload
 
 from postroom._internal.cache import BoundedCache
 from postroom._internal.tasks import to_its_end
-from postroom._observers import Observers
-from postroom.connections.commit_guard import ENDED, CommitGuard, check_and_guard, mark_and_guard
+from postroom.connections.handlers.commit_guard import (
+    ENDED,
+    CommitGuard,
+    check_and_guard,
+    mark_and_guard,
+)
 from postroom.connections.transaction import JoinedTransaction
 from postroom.consumer.attempts.stopped_messages import StoppedMessages
 from postroom.consumer.failures import LeaseLostError, hide_if_sensitive, reason_of, warning
@@ -25,6 +29,7 @@ from postroom.consumer.transactions.executor import Transaction, statement_work
 from postroom.consumer.versions import VersionGapError, VersionTracker
 from postroom.errors import HandlerTimeout, NoTransaction, StoreUnavailable
 from postroom.events import Handling, RolledBack
+from postroom.events.observers import Observers
 from postroom.inbox import SeenBefore
 from postroom.message import Message
 from postroom.store.statement import Statement

@@ -21,8 +21,8 @@ from collections.abc import Iterable
 from contextlib import suppress
 from pathlib import Path
 
-from postroom.connections.interrupts import cancel_django_statements
-from postroom.connections.tracked_threads import anyio_threads, threads_working_for
+from postroom.connections.handlers.interrupts import cancel_django_statements
+from postroom.connections.handlers.tracked_threads import anyio_threads, threads_working_for
 from postroom.consumer.attempts.untracked_programs import held_programs, programs_of_own_pools
 from postroom.consumer.scope import ContextScope
 from postroom.process.frames import coroutine_frames, module_of, thread_frames

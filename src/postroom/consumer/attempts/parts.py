@@ -5,7 +5,6 @@ import os
 import socket
 from secrets import token_hex
 
-from postroom._observers import Observers
 from postroom.consumer.attempts.active import ActiveTasks
 from postroom.consumer.attempts.cancellations import Cancellations
 from postroom.consumer.attempts.crash_loops import CrashLoopGuard
@@ -23,6 +22,7 @@ from postroom.consumer.middleware import MiddlewareStack
 from postroom.consumer.options import ConsumerOptions
 from postroom.consumer.transactions.database import ConsumerDatabase
 from postroom.consumer.versions import VersionTracker
+from postroom.events.observers import Observers
 
 
 class AttemptParts:

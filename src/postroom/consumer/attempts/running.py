@@ -16,7 +16,6 @@ from dataclasses import dataclass, replace
 from weakref import WeakSet
 
 from postroom._internal.clock import aligned
-from postroom._long_attempts import LONG, RunningHandler
 from postroom.broker import Delivery, SubscriptionFacts
 from postroom.connections.idle import IDLE_SECONDS, handler_pools
 from postroom.consumer.attempts.pausing import PausingMessages
@@ -25,6 +24,7 @@ from postroom.consumer.attempts.stats import AttemptStats, Totals
 from postroom.consumer.attempts.turns import process_turns
 from postroom.consumer.derived import stalled_after
 from postroom.consumer.options import ConsumerOptions
+from postroom.policies.long_attempts import LONG, RunningHandler
 from postroom.process.replacement import has_standby, owns_process
 
 PATIENCE = 900.0

@@ -9,16 +9,16 @@ from datetime import datetime, timedelta
 from typing import Literal, NamedTuple
 from uuid import UUID
 
-from postroom._observers import Observers
-from postroom._printable import printable
+from postroom._internal.printable import printable
 from postroom.consumer.attempts.request import Attempt
 from postroom.consumer.attempts.skips import Skips
 from postroom.consumer.failures import CancelledByRequest
 from postroom.consumer.options import ConsumerOptions
 from postroom.consumer.result import Failed, Result
 from postroom.events import Noted
+from postroom.events.observers import Observers
 from postroom.message import Message
-from postroom.retry import RetryAfter
+from postroom.policies.retry import RetryAfter
 from postroom.store.workers import FinishedAttempt, HandlerStats, Worker, fingerprint
 
 _WINDOW = 300.0

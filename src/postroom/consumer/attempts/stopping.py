@@ -14,9 +14,9 @@ import time
 from collections.abc import Mapping
 from threading import Thread
 
-from postroom._printable import printable
-from postroom.connections.interrupts import roll_back_own_transactions
-from postroom.connections.tracked_threads import (
+from postroom._internal.printable import printable
+from postroom.connections.handlers.interrupts import roll_back_own_transactions
+from postroom.connections.handlers.tracked_threads import (
     bypass_blocked_threads,
     track_popen,
     track_running_loop,

@@ -5,10 +5,10 @@ from collections.abc import Awaitable, Iterator, Sequence
 from contextlib import contextmanager
 
 from postroom import events
-from postroom._observers import Observers
 from postroom.broker import Delivery
 from postroom.consumer.receiving.identity import facts_of
 from postroom.errors import BrokerUnavailable, DeliveryLost, PostroomError
+from postroom.events.observers import Observers
 from postroom.message import Message
 
 

@@ -6,10 +6,8 @@ from dataclasses import replace
 from datetime import timedelta
 from functools import partial
 
-from postroom._gap_log import accepted_losses, is_accepted
 from postroom._internal.cache import BoundedCache
 from postroom._internal.patterns import is_misspelled_pattern, is_pattern, matches_pattern
-from postroom._observers import Observers
 from postroom.broker import Subscriber, UsesExisting, with_defaults
 from postroom.consumer.derived import is_local, subscribes_to
 from postroom.consumer.failures import warning
@@ -20,8 +18,10 @@ from postroom.consumer.topics import keyed_types
 from postroom.consumer.versions import IgnoreStale
 from postroom.diagnostics import Problem
 from postroom.errors import BrokerUnavailable, SettingsError, StoreError, StoreUnavailable
+from postroom.events.observers import Observers
 from postroom.message import Message, declared_types
-from postroom.route import Routes
+from postroom.policies.route import Routes
+from postroom.store.gap_log import accepted_losses, is_accepted
 
 _REBIND_SECONDS = 15.0
 

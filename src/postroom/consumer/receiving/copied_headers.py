@@ -15,7 +15,7 @@ from postroom.consumer.topics import topics_of
 from postroom.errors import CodecUnavailable
 from postroom.ids import native, own
 from postroom.message import Message
-from postroom.route import Routes
+from postroom.policies.route import Routes
 
 _FIX = "if another program copies headers to its own messages, give the consumer a `Source`"
 _MAX_KEPT_BYTES = 1024

@@ -11,10 +11,10 @@ from typing import assert_never
 from postroom import events
 from postroom._internal.cache import BoundedCache
 from postroom._internal.logs import get_logger
-from postroom._printable import printable
+from postroom._internal.printable import printable
 from postroom.broker import Delivery, Source
 from postroom.codecs.revisions import UnknownRevision
-from postroom.connections.outages import outage
+from postroom.connections.failures.outages import outage
 from postroom.consumer.attempts.active import ActiveTasks
 from postroom.consumer.attempts.admission import NOT_ADMITTED, Admission
 from postroom.consumer.attempts.request import Attempt
@@ -62,8 +62,8 @@ from postroom.errors import (
     NoTransaction,
     StoreUnavailable,
 )
+from postroom.policies.retry import RetryAfter
 from postroom.relay.plan import EXPIRED
-from postroom.retry import RetryAfter
 from postroom.store import Kept
 from postroom.store.outcome import Dead, Retry
 

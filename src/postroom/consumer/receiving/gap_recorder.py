@@ -3,12 +3,12 @@
 import asyncio
 from itertools import count
 
-from postroom._gap_log import RECORDED, accepted_losses, is_accepted, write_gap
-from postroom._observers import Observers
 from postroom.broker import Gap
 from postroom.consumer.failures import warning
 from postroom.consumer.options import ConsumerOptions
 from postroom.errors import StoreError, StoreUnavailable
+from postroom.events.observers import Observers
+from postroom.store.gap_log import RECORDED, accepted_losses, is_accepted, write_gap
 
 _REPAIR = (
     "deliver them again with `postroom reconcile --repair`, or have their producer resend them"

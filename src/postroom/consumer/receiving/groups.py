@@ -13,7 +13,7 @@ from postroom.consumer.records import declared_record
 from postroom.desk.losses import Ledger
 from postroom.diagnostics import Problem
 from postroom.errors import BrokerError, StoreError, StoreUnavailable
-from postroom.route import Routes
+from postroom.policies.route import Routes
 from postroom.store.consumers import ConsumerRecord, consumer_record, covers
 from postroom.store.reconciling import SentRow
 

@@ -41,8 +41,8 @@ from postroom.consumer.versions import ParkGaps
 from postroom.errors import CodecUnavailable, Undecodable
 from postroom.ids import every_delivery, own
 from postroom.message import Message, is_sensitive, new_id, with_identity
-from postroom.retry import RetryAfter
-from postroom.route import task_name
+from postroom.policies.retry import RetryAfter
+from postroom.policies.route import task_name
 
 _IGNORED_BEFORE_WARNING = 20
 

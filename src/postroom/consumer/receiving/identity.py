@@ -7,7 +7,6 @@ from datetime import timedelta
 
 from postroom._internal.cache import BoundedCache
 from postroom.broker import Delivery, DeliveryFacts
-from postroom.chain import POSITION
 from postroom.codecs.validation import (
     MAX_CONTENT_TYPE_BYTES,
     MAX_ID_BYTES,
@@ -19,6 +18,7 @@ from postroom.codecs.validation import (
 from postroom.consumer.result import Action
 from postroom.errors import Undecodable
 from postroom.message import Message, with_identity
+from postroom.message.chain import POSITION
 
 INT64_LIMIT = 2**63
 UNIDENTIFIED = "postroom-unidentified"

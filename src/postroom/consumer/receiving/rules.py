@@ -11,7 +11,7 @@ from typing import Any
 from uuid import UUID
 
 from postroom._internal.cache import BoundedCache
-from postroom._printable import printable
+from postroom._internal.printable import printable
 from postroom.broker import Delivery, Source
 from postroom.codecs.custom import decode_key
 from postroom.codecs.decoding import TEXT_FIELDS, Body

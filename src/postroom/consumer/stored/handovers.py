@@ -22,8 +22,8 @@ from typing import cast
 
 from postroom._internal.cache import BoundedCache
 from postroom._internal.logs import get_logger
+from postroom._internal.printable import printable
 from postroom._internal.tasks import to_its_end
-from postroom._printable import printable
 from postroom.consumer.attempts.shared import SharedParts
 from postroom.consumer.stored.outcomes import HANDLED
 from postroom.consumer.stored.read_ahead import ReadAhead, Row

@@ -10,7 +10,6 @@ from dataclasses import replace
 
 from postroom import events
 from postroom._internal.tasks import task_group, wait_at_most
-from postroom._observers import Observers
 from postroom.consumer.attempts.shared import SharedParts
 from postroom.consumer.options import ConsumerOptions
 from postroom.consumer.receiving.catch_up import CatchUp
@@ -22,6 +21,7 @@ from postroom.errors import (
     StoreUnavailable,
 )
 from postroom.events import Event, Observer
+from postroom.events.observers import Observers
 from postroom.message import State
 from postroom.relay import RelayOptions
 from postroom.relay.lane_owner import LaneOwner

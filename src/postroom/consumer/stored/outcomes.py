@@ -4,7 +4,6 @@ from collections.abc import Sequence
 from dataclasses import replace
 
 from postroom import events
-from postroom._derived_ids import REPROCESS
 from postroom._internal.cache import BoundedCache
 from postroom.codecs.revisions import UnknownRevision
 from postroom.codecs.unique import DEBOUNCE
@@ -30,8 +29,9 @@ from postroom.consumer.transactions.locks import LockTimeoutError
 from postroom.consumer.versions import VersionGapError
 from postroom.errors import UnknownType
 from postroom.message import Entry, Message
+from postroom.message.derived_ids import REPROCESS
+from postroom.policies.retry import RetryAfter
 from postroom.relay.plan import EXPIRED
-from postroom.retry import RetryAfter
 from postroom.store import Query, Store
 from postroom.store.outcome import Dead, Outcome, Retry, Sent
 from postroom.store.tasks import TICK

@@ -6,7 +6,7 @@ from collections import Counter
 from collections.abc import Sequence
 from typing import NamedTuple
 
-from postroom._printable import printable
+from postroom._internal.printable import printable
 from postroom.consumer.attempts.shared import SharedParts
 from postroom.consumer.concurrency import slot_count
 from postroom.consumer.failures import warning

@@ -18,7 +18,7 @@ from postroom.consumer.task_rules import TaskRules
 from postroom.consumer.transactions.executor import Transaction, Work
 from postroom.errors import StoreError, StoreUnavailable
 from postroom.message import SENSITIVE
-from postroom.schedule import Missed, Schedule, is_skipped
+from postroom.policies.schedule import Missed, Schedule, is_skipped
 from postroom.store.lane import Lane, Pause
 from postroom.store.tasks import is_replayed, skip_detail, tick_time
 

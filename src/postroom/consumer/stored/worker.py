@@ -25,7 +25,6 @@ from functools import partial
 
 from postroom import events
 from postroom._internal.cache import BoundedCache
-from postroom._observers import Observers
 from postroom.consumer.attempts.admission import NOT_ADMITTED, Admission, RateToken, Slot
 from postroom.consumer.attempts.request import Attempt, LeasedRow
 from postroom.consumer.attempts.shared import SharedParts
@@ -46,13 +45,14 @@ from postroom.consumer.stored.reidentification import Reidentification, Verdicts
 from postroom.consumer.stored.task_steps import TaskSteps
 from postroom.consumer.transactions.commit_check import Backlog
 from postroom.errors import StoreError
+from postroom.events.observers import Observers
 from postroom.message import Entry
+from postroom.policies.route import Route
 from postroom.relay import RelayOptions, Step
 from postroom.relay.leases import LaneLeases
 from postroom.relay.plan import EXPIRED, plan
 from postroom.relay.route_worker import RouteWorker, may_settle_again
 from postroom.relay.unread_lanes import UnreadLanes
-from postroom.route import Route
 from postroom.store import Store, inbox_route
 from postroom.store.failover import CommitsLostError, OtherServerError
 from postroom.store.lane import Lane, Load

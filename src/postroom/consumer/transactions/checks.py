@@ -7,7 +7,7 @@ would look like a failover, and a delivery could overtake a stored message of it
 from contextlib import suppress
 from datetime import timedelta
 
-from postroom.connections.outages import caused_by_server, outage
+from postroom.connections.failures.outages import caused_by_server, outage
 from postroom.connections.transaction import JoinedTransaction
 from postroom.consumer.failures import inbox_error, reason_of
 from postroom.consumer.handler_functions import is_async

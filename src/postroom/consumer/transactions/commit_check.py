@@ -16,7 +16,7 @@ from typing import NamedTuple
 
 from postroom.connections.asyncpg import checked_commit
 from postroom.connections.detect import SUPPRESSED
-from postroom.connections.outages import conflict
+from postroom.connections.failures.outages import conflict
 from postroom.consumer.concurrency import slot_count
 from postroom.consumer.options import ConsumerOptions
 from postroom.consumer.transactions.checks import (

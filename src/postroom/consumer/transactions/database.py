@@ -11,18 +11,17 @@ from dataclasses import replace
 from datetime import UTC, datetime, timedelta
 
 from postroom import events
-from postroom._observers import Observers
-from postroom._printable import printable
+from postroom._internal.printable import printable
 from postroom.connections import persistently_async
-from postroom.connections.interrupts import note_pool
-from postroom.connections.logins import explain_timeout
-from postroom.connections.outages import (
+from postroom.connections.failures.logins import explain_timeout
+from postroom.connections.failures.outages import (
     caused_by_data,
     caused_by_server,
     failed_statement,
     outage,
     wrong_server,
 )
+from postroom.connections.handlers.interrupts import note_pool
 from postroom.consumer.concurrency import orders_keyless
 from postroom.consumer.failures import (
     inbox_error,
@@ -56,6 +55,7 @@ from postroom.consumer.transactions.executor import (
 from postroom.consumer.transactions.locks import LockWaits
 from postroom.consumer.transactions.server_fence import ServerFence
 from postroom.errors import SettingsError, StoreError, StoreUnavailable
+from postroom.events.observers import Observers
 from postroom.inbox import Inbox
 from postroom.message import Message
 from postroom.store import Addressed, Kept, Store, inbox_route

@@ -25,19 +25,17 @@ from dataclasses import dataclass, replace
 from functools import partial
 from typing import Any, cast
 
-from postroom._derived_ids import connections_in_use, without_cause
 from postroom._internal.logs import get_logger
 from postroom._internal.sensitive_errors import hide_text
-from postroom._observers import Observers
-from postroom.chain import clear_chain_block, handles_sensitive, keeping_chain_headers
 from postroom.codecs.unique import options_of
 from postroom.connections.at_once import Awaited
 from postroom.connections.await_check import HookAwaitCheck, is_sqlalchemy, running_task_or_thread
-from postroom.connections.commit_guard import CommitGuard
 from postroom.connections.detect import raises_commit_errors
-from postroom.connections.handler_commits import HandlerCommits, commits_of
-from postroom.connections.idle import handler_pools
-from postroom.connections.interrupts import (
+from postroom.connections.failures.outages import outage, tag_commit_error, too_many_connections
+from postroom.connections.failures.redaction import redact_error
+from postroom.connections.handlers.commit_guard import CommitGuard
+from postroom.connections.handlers.commits import HandlerCommits, commits_of
+from postroom.connections.handlers.interrupts import (
     closed_sessions,
     discard_if_wrong_server,
     driver_connections,
@@ -45,9 +43,8 @@ from postroom.connections.interrupts import (
     kill_query,
     resolved,
 )
-from postroom.connections.outages import outage, tag_commit_error, too_many_connections
-from postroom.connections.redaction import redact_error
-from postroom.connections.second_transactions import RunningHandler, watch_sqlalchemy
+from postroom.connections.handlers.second_transactions import RunningHandler, watch_sqlalchemy
+from postroom.connections.idle import handler_pools
 from postroom.connections.transaction import join, join_async
 from postroom.consumer.concurrency import slot_count
 from postroom.consumer.contexts import AsyncContext, Context
@@ -67,7 +64,10 @@ from postroom.consumer.transactions.connection_limit import (
 )
 from postroom.consumer.transactions.threads import ThreadBlock, ThreadJob, ThreadPool, Timeout
 from postroom.errors import HandlerTimeout, SettingsError
+from postroom.events.observers import Observers
 from postroom.message import Message
+from postroom.message.chain import clear_chain_block, handles_sensitive, keeping_chain_headers
+from postroom.message.derived_ids import connections_in_use, without_cause
 from postroom.outbox import Outbox, PreparedPut, SyncOutbox
 from postroom.process.handler_work import WorkingThread, work_of
 from postroom.store.statement import Statement
@@ -428,7 +428,7 @@ class Transaction:
     async def collect_events(self) -> None:
         """Put the events that a session's objects have recorded so far, with the current cause."""
         if is_sqlalchemy(self.joined.connection):
-            from postroom.connections.sqlalchemy_sessions import collect_events  # noqa: PLC0415
+            from postroom.connections.sqlalchemy.sessions import collect_events  # noqa: PLC0415
 
             await collect_events(self.joined.connection, awaited=isinstance(self._job, TaskJob))
 
@@ -551,7 +551,7 @@ def _in_copied_context(steps: Coroutine[Any, Any, None]) -> Generator[Any, Any]:
 
 def _check_after_listeners(connection: Any, cleanup: ExitStack) -> None:
     if is_sqlalchemy(connection):
-        from postroom.connections import sqlalchemy  # noqa: PLC0415 - an extra
+        from postroom.connections.sqlalchemy import client as sqlalchemy  # noqa: PLC0415 - an extra
 
         for remove_check in sqlalchemy.check_after_listeners(connection):
             cleanup.callback(remove_check)

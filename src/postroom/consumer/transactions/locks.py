@@ -12,12 +12,12 @@ from typing import Any
 
 from postroom import events
 from postroom._internal.cache import BoundedCache
-from postroom._observers import Observers
 from postroom.consumer.concurrency import slot_count
 from postroom.consumer.options import ConsumerOptions
 from postroom.consumer.result import LOCK_ADVICE, LOCKED
 from postroom.consumer.transactions.executor import Interruptible, Transaction
 from postroom.errors import HandlerTimeout
+from postroom.events.observers import Observers
 from postroom.message import Message
 
 _LOCK_TIMEOUT = 2.0

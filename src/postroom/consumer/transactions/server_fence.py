@@ -10,9 +10,8 @@ import time
 from collections.abc import Awaitable, Callable, Iterable
 
 from postroom._internal.cache import BoundedCache
-from postroom._observers import Observers
-from postroom.connections.commit_guard import CommitGuard
-from postroom.connections.interrupts import connection_ids
+from postroom.connections.handlers.commit_guard import CommitGuard
+from postroom.connections.handlers.interrupts import connection_ids
 from postroom.connections.transaction import JoinedTransaction
 from postroom.consumer.options import ConsumerOptions
 from postroom.consumer.pause import ConsumerPause
@@ -23,6 +22,7 @@ from postroom.consumer.transactions.checks import (
 )
 from postroom.consumer.transactions.lost_commits import LostCommits
 from postroom.errors import StoreError, StoreUnavailable
+from postroom.events.observers import Observers
 from postroom.message import Entry, Message
 from postroom.relay.server_watch import ServerWatch
 from postroom.store.failover import (

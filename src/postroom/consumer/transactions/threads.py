@@ -20,8 +20,8 @@ from typing import Any, NamedTuple
 
 from postroom._internal.tasks import wait_at_most
 from postroom.connections.at_once import at_once
+from postroom.connections.handlers.interrupts import Interruption, resolved
 from postroom.connections.idle import PoolKind, after_backlog, handler_pools, thread_connections
-from postroom.connections.interrupts import Interruption, resolved
 from postroom.errors import HandlerTimeout
 from postroom.process.daemon_threads import thread_queue
 

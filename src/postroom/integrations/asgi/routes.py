@@ -9,7 +9,7 @@ from typing import Any
 
 from postroom._internal.asgi_paths import path_below_mount
 from postroom._internal.logs import get_logger
-from postroom.connections.redaction import redact_error
+from postroom.connections.failures.redaction import redact_error
 from postroom.errors import SettingsError
 from postroom.integrations.asgi.service import Service
 from postroom.observe.probe_server import Response, json_response

@@ -11,8 +11,8 @@ from itertools import count
 from postroom._internal.logs import get_logger
 from postroom._internal.redact import redacted
 from postroom.app import Postroom
-from postroom.connections.redaction import redact_error
-from postroom.connections.sqlstates import is_transient
+from postroom.connections.failures.redaction import redact_error
+from postroom.connections.failures.sqlstates import is_transient
 from postroom.consumer import Consumer
 from postroom.errors import SchemaMismatch, StoreError, StoreUnavailable
 from postroom.events import ConsumerStopped, Event, Warned
@@ -21,7 +21,7 @@ from postroom.operations import HealthReport, Monitor
 from postroom.operations.members import AnyApp, outboxes_of
 from postroom.outboxes import Outboxes, TenantConsumer
 from postroom.outboxes.discovery import reason_of
-from postroom.retry import Backoff
+from postroom.policies.retry import Backoff
 from postroom.store import Query, Store
 
 _BACKOFF = Backoff(initial=timedelta(seconds=0.5), maximum=timedelta(seconds=10))

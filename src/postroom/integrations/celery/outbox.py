@@ -12,11 +12,9 @@ from kombu import serialization
 from kombu.exceptions import ContentDisallowed, KombuError
 from kombu.utils import json
 
-from postroom._derived_ids import requested_ids
 from postroom._internal.clock import check_span
 from postroom._internal.durations import Duration, to_timedelta
 from postroom.app.host import Host, bound_consumer, require_sync_put
-from postroom.chain import chain_headers_of
 from postroom.connections import SqlalchemySession, SyncConnection
 from postroom.consumer import AsyncCallContext
 from postroom.consumer.options import ConsumerArguments
@@ -31,7 +29,9 @@ from postroom.integrations.celery.publisher import Publisher
 from postroom.integrations.celery.recording import record
 from postroom.integrations.celery.skips import LockHolders, Replacements, count_overrides
 from postroom.message import Message, new_id_text
-from postroom.route import local_type
+from postroom.message.chain import chain_headers_of
+from postroom.message.derived_ids import requested_ids
+from postroom.policies.route import local_type
 from postroom.store import Store
 
 _CONNECTION_OPTIONS = ("connection", "producer", "publisher")

@@ -14,7 +14,7 @@ from amqp.exceptions import AMQPError, MessageNacked
 from postroom.errors import BrokerUnavailable
 from postroom.integrations.celery.recording import Publication, publish_arguments
 from postroom.integrations.celery.routing import publish_routed
-from postroom.retry import RetryAfter
+from postroom.policies.retry import RetryAfter
 
 _MAX_IDLE_SECONDS = 30
 """The connections have no heartbeat, so a load balancer may drop idle ones."""

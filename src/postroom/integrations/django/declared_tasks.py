@@ -15,7 +15,7 @@ from postroom._internal.durations import Duration
 from postroom._internal.logs import get_logger
 from postroom.codecs.encoding import PutOptions
 from postroom.codecs.unique import pop_unique
-from postroom.connections.redaction import redact_error
+from postroom.connections.failures.redaction import redact_error
 from postroom.consumer import AsyncCallContext, CallContext, Consumer, Context
 from postroom.consumer.task_lookup import broken_modules, failed_apps
 from postroom.errors import SettingsError
@@ -29,8 +29,8 @@ from postroom.integrations.django.task_modules import (
     mentions_postroom,
 )
 from postroom.message import Message, message_type
-from postroom.route import task_name
-from postroom.schedule import Missed, Schedule
+from postroom.policies.route import task_name
+from postroom.policies.schedule import Missed, Schedule
 from postroom.tasks.annotations import CONTEXTS
 from postroom.tasks.declaring import DEFAULT_CONSUMER, Declarer, WithContext, require_same_database
 from postroom.tasks.options import TaskOptions

@@ -22,7 +22,7 @@ from postroom._internal.logs import get_logger
 from postroom.broker import Broker
 from postroom.drivers import implicit_brokers
 from postroom.errors import SettingsError
-from postroom.route import DEFAULT_BROKER
+from postroom.policies.route import DEFAULT_BROKER
 from postroom.settings import DEFAULT_OUTBOX, PREFIX, Discovery, Settings
 from postroom.store import Store
 

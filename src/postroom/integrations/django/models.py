@@ -6,7 +6,7 @@ from typing import TYPE_CHECKING
 
 from django.db import models
 
-from postroom._printable import printable
+from postroom._internal.printable import printable
 
 if TYPE_CHECKING:
     from postroom.operations.dead.sources import DeadMessage

@@ -22,8 +22,7 @@ from django.tasks import base, signals
 from django.tasks.backends.base import BaseTaskBackend
 from django.utils import timezone
 
-from postroom._derived_ids import follow_up_id
-from postroom.connections.django import savepoint
+from postroom.connections.django.client import savepoint
 from postroom.consumer.derived import failure_policy
 from postroom.consumer.failures import (
     CancelledByRequest,
@@ -36,7 +35,8 @@ from postroom.integrations.django.conf import check_consumer_options, databases
 from postroom.integrations.django.consumer import DjangoConsumer
 from postroom.integrations.django.outbox import put_task
 from postroom.message import Message
-from postroom.route import local_type
+from postroom.message.derived_ids import follow_up_id
+from postroom.policies.route import local_type
 from postroom.store.outcome import Dead
 
 _OWN_OPTIONS = ("database", "atomic", "modules")

@@ -18,7 +18,7 @@ from django.test import TestCase
 from postroom.checks import sends
 from postroom.codecs import decode
 from postroom.codecs.unique import debounce_name
-from postroom.connections.call_scope import CallScope, with_call_scope
+from postroom.connections.handlers.call_scope import CallScope, with_call_scope
 from postroom.consumer import Consumer, ParkGaps, Result
 from postroom.consumer.derived import subscribes_to
 from postroom.consumer.options import ConsumerOptions
@@ -33,7 +33,7 @@ from postroom.integrations.django.tables import delete_entry, end_debounce, outb
 from postroom.integrations.django.task_consumers import backend_consumers
 from postroom.message import Entry, Message, message_type
 from postroom.outbox import put_count
-from postroom.route import DEFAULT_BROKER, Routes
+from postroom.policies.route import DEFAULT_BROKER, Routes
 from postroom.store import inbox_route
 from postroom.tasks.task import BaseTask
 from postroom.testing import delivering, handler_check

@@ -18,7 +18,7 @@ from postroom.app import Postroom, require_unique_names
 from postroom.app.wiring import remove_consumers, share_middleware
 from postroom.codecs.encoding import PutOptions
 from postroom.connections import SqlalchemySession, SyncConnection
-from postroom.connections.late_puts import note_failure
+from postroom.connections.sqlalchemy.late_puts import note_failure
 from postroom.consumer import Consumer
 from postroom.consumer.handlers import Middleware
 from postroom.consumer.middleware import as_middleware

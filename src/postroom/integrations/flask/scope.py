@@ -8,8 +8,8 @@ from typing import Any
 from flask import Flask, current_app
 from flask_sqlalchemy import SQLAlchemy
 
-from postroom.connections.call_scope import CallScope, with_call_scope
-from postroom.sessions.handler_scope import call_sessions, handler_transaction
+from postroom.connections.handlers.call_scope import CallScope, with_call_scope
+from postroom.connections.sqlalchemy.handler_scope import call_sessions, handler_transaction
 
 _CONTEXT_IS_USED = "postroom.context_is_used"
 """A key in `Session.info`: whether a handler has run in the context of its transaction."""

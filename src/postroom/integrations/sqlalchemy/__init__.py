@@ -1,5 +1,5 @@
 """SQLAlchemy session integration: messages are written at commit, after the business data."""
 
-from postroom.sessions.outbox import SessionOutbox
+from postroom.outbox.sessions import SessionOutbox
 
 __all__ = ["SessionOutbox"]

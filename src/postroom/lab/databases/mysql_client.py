@@ -6,8 +6,8 @@ from contextlib import contextmanager
 from typing import Any, Protocol
 from urllib.parse import unquote, urlsplit
 
-from postroom.connections import mysql_errors
-from postroom.connections.outages import outage
+from postroom.connections.failures import mysql_errors
+from postroom.connections.failures.outages import outage
 from postroom.errors import NoTransaction
 from postroom.lab.databases.base import Rows
 from postroom.lab.errors import ConstraintViolation, Unavailable

@@ -17,7 +17,7 @@ from postroom.lab.databases.base import HandlerClient, Rows, ShopConnection
 from postroom.lab.errors import ConstraintViolation, Unavailable
 from postroom.message import Message
 from postroom.outbox import SyncOutbox
-from postroom.route import Routes
+from postroom.policies.route import Routes
 from postroom.store import Writer
 
 CONNECT_TIMEOUT = 3

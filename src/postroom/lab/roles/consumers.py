@@ -20,7 +20,7 @@ from postroom.lab.journal import Journal
 from postroom.lab.roles.config import ProcessConfig
 from postroom.lab.roles.lifecycle import PROBE, make_broker, open_store, stop_on_sigterm
 from postroom.lab.servers.flaky_api import CLIENT_TIMEOUT
-from postroom.retry import Backoff, RetryAfter, RetryPolicy
+from postroom.policies.retry import Backoff, RetryAfter, RetryPolicy
 
 _MAX_IDLE = 1.0
 _NO_CHANGE: Sequence[Write] = (("DELETE FROM served WHERE 1 = ?", (0,)),)

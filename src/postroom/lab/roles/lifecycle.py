@@ -9,7 +9,7 @@ from datetime import timedelta
 from postroom.broker import Broker
 from postroom.errors import StoreUnavailable
 from postroom.lab.roles.config import ProcessConfig
-from postroom.retry import Backoff
+from postroom.policies.retry import Backoff
 from postroom.store import Store
 
 PROBE = Backoff(initial=timedelta(milliseconds=100), maximum=timedelta(seconds=0.5))

@@ -21,9 +21,9 @@ from postroom.lab.roles.lifecycle import PROBE, make_broker, open_store, stop_on
 from postroom.lab.roles.naive import naive_consumer, naive_orders
 from postroom.lab.roles.orders import OrderService
 from postroom.observe.health import Health
+from postroom.policies.retry import Backoff, RetryPolicy
+from postroom.policies.route import Route, Routes
 from postroom.relay import Relay, RelayOptions
-from postroom.retry import Backoff, RetryPolicy
-from postroom.route import Route, Routes
 from postroom.store import Store
 
 

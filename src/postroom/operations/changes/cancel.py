@@ -16,7 +16,7 @@ from typing import Literal
 
 from postroom import ids
 from postroom._internal.arguments import check_arguments
-from postroom._printable import printable
+from postroom._internal.printable import printable
 from postroom.codecs.unique import debounce_name
 from postroom.desk.running_rows import is_handed_over
 from postroom.errors import (
@@ -33,7 +33,7 @@ from postroom.operations.selection import UNSTORABLE, spellings
 from postroom.operations.sources import Database, Sources
 from postroom.operations.timeline.build import Timeline, build_timeline
 from postroom.operations.timeline.outcomes import ConsumerOutcome
-from postroom.route import task_name
+from postroom.policies.route import task_name
 from postroom.store import Query, consumer_of, inbox_route
 from postroom.store.cancellations import read_cancellations
 from postroom.store.reserved_ids import all_workers, digest_of

@@ -7,11 +7,11 @@ from dataclasses import dataclass, field, replace
 
 from postroom._internal.arguments import check_arguments
 from postroom._internal.clock import nearest_moment
-from postroom._observers import Observers
 from postroom.desk.desk import Desk
 from postroom.desk.running_rows import DISCARD_NOTICED_WITHIN, are_running, running_rows
 from postroom.errors import InvalidOperation, StoreError
 from postroom.events import DeskActed
+from postroom.events.observers import Observers
 from postroom.message import State
 from postroom.operations.changes.model import Action
 from postroom.operations.changes.order import batches

@@ -7,7 +7,7 @@ from typing import NamedTuple
 
 from postroom import ids
 from postroom._internal.clock import span
-from postroom.connections.commit_guard import ENDED_BY_HANDLER
+from postroom.connections.handlers.commit_guard import ENDED_BY_HANDLER
 from postroom.consumer import Consumer
 from postroom.errors import DuplicateRisk, InvalidOperation
 from postroom.operations.changes.hooks import hook_risks, hook_warnings

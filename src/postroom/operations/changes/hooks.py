@@ -17,7 +17,7 @@ from postroom.operations.dead.sources import StoreSource
 from postroom.operations.notices import Notice, counted
 from postroom.operations.selection import scan_rows
 from postroom.operations.sources import Database, Sources
-from postroom.route import task_name, type_title
+from postroom.policies.route import task_name, type_title
 from postroom.store import Query, Store, consumer_of
 from postroom.store.erasing import KeyRow
 from postroom.store.waits import queued_hook_id

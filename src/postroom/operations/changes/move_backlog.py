@@ -7,7 +7,6 @@ from datetime import datetime, timedelta
 from functools import partial
 from typing import cast
 
-from postroom._gap_log import RECORDED, write_gap
 from postroom.broker import (
     ALL_TOPICS,
     DeadLetter,
@@ -32,6 +31,7 @@ from postroom.operations.changes.move_plan import MovePlan, Side
 from postroom.operations.groups import queue_size
 from postroom.store import Kept
 from postroom.store.consumers import FOREVER, NEVER, covers
+from postroom.store.gap_log import RECORDED, write_gap
 from postroom.store.outcome import Dead
 
 _DEAD_LETTERS_PER_TRANSACTION = 200

@@ -25,7 +25,7 @@ from postroom.operations.changes.retire import owns_queue, require_up
 from postroom.operations.groups import queue_size
 from postroom.operations.notices import counted
 from postroom.operations.sources import Database, Sources
-from postroom.route import Routes, retyped, task_name, type_title
+from postroom.policies.route import Routes, retyped, task_name, type_title
 from postroom.store import Pause, Store, inbox_route, pauses_by_route
 from postroom.store.consumers import (
     FOREVER,

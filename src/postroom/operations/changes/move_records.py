@@ -5,18 +5,18 @@ from dataclasses import replace
 from datetime import datetime
 from functools import lru_cache, partial
 
-from postroom._derived_ids import MOVED_FROM
-from postroom._gap_log import RECORDED, GapLog, open_gaps, write_gap
 from postroom._internal.clock import to_micros
 from postroom.desk.losses import Ledger
 from postroom.message import Entry, Message, State
+from postroom.message.derived_ids import MOVED_FROM
 from postroom.operations.changes.consumer_change import Progress, stored_pages
 from postroom.operations.changes.move_plan import MovePlan
 from postroom.operations.changes.retire import scheduled_tasks
-from postroom.route import local_type
+from postroom.policies.route import local_type
 from postroom.store import inbox_route, periodic_route
 from postroom.store.cancellations import read_cancellations
 from postroom.store.consumers import FOREVER, INBOX_PRECISION, NEVER
+from postroom.store.gap_log import RECORDED, GapLog, open_gaps, write_gap
 from postroom.store.reconciling import SentRow
 from postroom.store.reserved_ids import all_workers
 from postroom.store.waits import IDENTIFIED_AGAIN, with_error

@@ -6,7 +6,7 @@ from datetime import datetime
 
 from postroom.consumer.records import declared_record, with_bindings, with_group
 from postroom.operations.changes.move_plan import MovePlan, Side
-from postroom.route import retyped
+from postroom.policies.route import retyped
 from postroom.store.consumers import NEVER, ConsumerRecord, MoveRecord, SubscriptionRecord, covers
 
 type Step = Callable[[MovePlan, Side, ConsumerRecord, datetime], ConsumerRecord]

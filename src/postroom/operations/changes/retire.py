@@ -9,7 +9,6 @@ from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, replace
 from typing import cast
 
-from postroom._gap_log import CLEARED, GapLog, open_gaps, write_gap
 from postroom._internal.clock import span
 from postroom._internal.settings_reader import suggestion
 from postroom.broker import (
@@ -44,6 +43,7 @@ from postroom.operations.selection import known_consumers
 from postroom.operations.sources import Database, Sources
 from postroom.store import consumer_of, inbox_route, pauses_by_route, periodic_task_of
 from postroom.store.consumers import ConsumerRecord, MoveRecord, consumer_record
+from postroom.store.gap_log import CLEARED, GapLog, open_gaps, write_gap
 from postroom.store.tasks import ScheduleRecord
 
 _IDS_PER_TRANSACTION = 5000

@@ -12,8 +12,8 @@ from postroom.message import Message
 from postroom.operations.changes.execute import checked_actor
 from postroom.operations.notices import Notice
 from postroom.operations.sources import Database, Sources
-from postroom.route import local_type
-from postroom.schedule import Schedule
+from postroom.policies.route import local_type
+from postroom.policies.schedule import Schedule
 from postroom.store import Kept, Pause, Query, inbox_route
 from postroom.store.tasks import TICK, ScheduleRecord
 from postroom.stores.actions import audit_detail

@@ -22,7 +22,7 @@ from postroom.operations.groups import consumer_of_group, is_own_group
 from postroom.operations.notices import counted
 from postroom.operations.selection import ALL
 from postroom.operations.sources import Sources
-from postroom.route import task_name
+from postroom.policies.route import task_name
 from postroom.store import Query
 
 STATES: Mapping[Action, Sequence[State]] = {

@@ -22,7 +22,7 @@ from postroom.operations.dead.sources import BrokerSource, MessageSource, StoreS
 from postroom.operations.notices import Notice, counted
 from postroom.operations.selection import Selection, count_rows, query_of, with_spellings
 from postroom.operations.sources import Sources
-from postroom.route import task_name
+from postroom.policies.route import task_name
 
 _SAMPLED_HEADS = 500
 

@@ -63,7 +63,7 @@ from postroom.operations.rehearsal import (
     is_skipped,
     useless_rules,
 )
-from postroom.route import Routes
+from postroom.policies.route import Routes
 from postroom.settings import Settings
 
 _MAX_EXAMPLE = 300

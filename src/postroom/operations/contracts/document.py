@@ -32,7 +32,7 @@ from postroom.errors import SettingsError
 from postroom.message import Message, MessageType, message_type
 from postroom.operations.contracts.examples import Examples
 from postroom.operations.contracts.schemas import ClassSchema, identifier, unused
-from postroom.route import Routes
+from postroom.policies.route import Routes
 from postroom.settings import Settings
 
 FORMAT_KEY = "x-postroom-format"

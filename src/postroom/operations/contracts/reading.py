@@ -14,7 +14,7 @@ from postroom.codecs.revisions import REVISION
 from postroom.errors import SettingsError
 from postroom.message import Message
 from postroom.operations.contracts.document import FORMAT, FORMAT_KEY
-from postroom.route import Route
+from postroom.policies.route import Route
 
 _WRITE_IT = "write it with `postroom asyncapi` in the producer's project"
 

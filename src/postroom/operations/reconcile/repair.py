@@ -11,13 +11,13 @@ log of the consumer's database.
 from collections.abc import AsyncIterator, Mapping, Sequence
 from dataclasses import dataclass, replace
 
-from postroom._cloudevents import event_of
 from postroom._internal.clock import to_micros
-from postroom.chain import OUTBOX
 from postroom.consumer import Consumer
 from postroom.consumer.derived import deliveries_pass_stored
 from postroom.desk.losses import Ledger
 from postroom.message import Entry, Message
+from postroom.message.chain import OUTBOX
+from postroom.message.cloudevents import event_of
 from postroom.operations.changes.change import Plan
 from postroom.operations.changes.execute import announce
 from postroom.operations.groups import published_topic

@@ -5,13 +5,13 @@ from datetime import datetime, timedelta
 
 from postroom._internal import shell
 from postroom._internal.clock import span
-from postroom._long_attempts import is_overdue
 from postroom.broker import QueueStatus
 from postroom.message import Entry, State
 from postroom.operations.groups import consumer_of_group
 from postroom.operations.running import RunningMessage, running_messages
 from postroom.operations.status.model import UNSENT, ConsumerStatus, RouteStatus, Status
 from postroom.operations.status.problems import ProblemCode, StatusFinding
+from postroom.policies.long_attempts import is_overdue
 from postroom.store import Query, Store
 from postroom.store.workers import Worker
 

@@ -17,8 +17,8 @@ from postroom.checks import third_party
 from postroom.checks.finding import POSTROOM, Finding, Program, diagnosed
 from postroom.checks.routes import RouteCheck, own_topology, unsent_rows
 from postroom.checks.takeovers import takeover_warnings
-from postroom.connections.outages import too_many_connections
-from postroom.connections.sqlstates import STATEMENT_TIMEOUT
+from postroom.connections.failures.outages import too_many_connections
+from postroom.connections.failures.sqlstates import STATEMENT_TIMEOUT
 from postroom.consumer import Consumer
 from postroom.consumer.derived import introduce_consumer
 from postroom.errors import (
@@ -42,7 +42,7 @@ from postroom.operations.status.gaps import NOT_CHECKED
 from postroom.operations.status.health import unconsumed_queues
 from postroom.operations.status.problems import ProblemCode, StatusNotice
 from postroom.operations.status.reader import StatusReader
-from postroom.route import DEFAULT_BROKER
+from postroom.policies.route import DEFAULT_BROKER
 from postroom.settings import APPLICATIONS_DATABASE, PREFIX, Settings
 from postroom.store import Query
 from postroom.stores.sqlite_paths import CANNOT_OPEN

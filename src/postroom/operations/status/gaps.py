@@ -12,13 +12,6 @@ from collections import Counter
 from collections.abc import Collection, Iterable, Iterator
 from dataclasses import replace
 
-from postroom._gap_log import (
-    CLEARED,
-    GapLog,
-    is_accepted,
-    open_gaps,
-    write_gap,
-)
 from postroom.app import Postroom
 from postroom.broker import Gap, with_defaults
 from postroom.checks.finding import CONSUMER_PATH
@@ -27,6 +20,13 @@ from postroom.operations.notices import Notice, counted
 from postroom.operations.sources import Sources
 from postroom.operations.status.model import BrokerStatus, Status
 from postroom.operations.status.problems import ProblemCode, StatusFinding, StatusNotice
+from postroom.store.gap_log import (
+    CLEARED,
+    GapLog,
+    is_accepted,
+    open_gaps,
+    write_gap,
+)
 
 NOT_CHECKED = "gaps_not_checked"
 """The code of the note for a check that was refused or skipped."""

@@ -6,7 +6,7 @@ from datetime import timedelta
 
 from postroom._internal import shell
 from postroom._internal.clock import span
-from postroom._printable import printable
+from postroom._internal.printable import printable
 from postroom.app import Postroom
 from postroom.broker import (
     ALL_TOPICS,

@@ -11,7 +11,7 @@ from postroom.message import State
 from postroom.operations.notices import Notice, with_outbox_option
 from postroom.operations.running import RunningMessage, running_messages
 from postroom.operations.status.problems import ProblemCode, StatusFinding
-from postroom.schedule import MISSED_AFTER
+from postroom.policies.schedule import MISSED_AFTER
 from postroom.store import Pause, RelayStatus
 from postroom.store.external import ReplicationStatus
 from postroom.store.tasks import ScheduleRecord

@@ -11,7 +11,6 @@ from functools import partial
 from typing import Any
 from weakref import WeakKeyDictionary
 
-from postroom._gap_log import GapLog
 from postroom._internal.clock import LONGEST
 from postroom._internal.redact import redacted
 from postroom.app import Postroom
@@ -79,7 +78,7 @@ from postroom.operations.status.skips import skip_notices
 from postroom.operations.status.stalls import Stalls, with_causes
 from postroom.outboxes.discovery import reason_of
 from postroom.outboxes.member import Member, unnamed_member
-from postroom.route import DEFAULT_BROKER
+from postroom.policies.route import DEFAULT_BROKER
 from postroom.settings import HealthOptions
 from postroom.store import (
     Pause,
@@ -92,6 +91,7 @@ from postroom.store import (
     periodic_task_of,
 )
 from postroom.store.consumers import ConsumerRecord
+from postroom.store.gap_log import GapLog
 from postroom.store.waits import waits_without_failure
 from postroom.store.workers import Worker
 

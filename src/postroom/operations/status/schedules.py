@@ -22,8 +22,8 @@ from postroom.operations.running import running_messages
 from postroom.operations.status.attempts import is_within_own_limit
 from postroom.operations.status.model import ConsumerStatus, PeriodicStatus, Status
 from postroom.operations.status.problems import ProblemCode, StatusFinding, StatusNotice
-from postroom.route import local_type
-from postroom.schedule import Schedule
+from postroom.policies.route import local_type
+from postroom.policies.schedule import Schedule
 from postroom.store import Pause, Query, Store, inbox_route, periodic_route
 from postroom.store.tasks import ScheduleRecord, is_replayed, tick_time
 from postroom.store.waits import running_in

@@ -20,7 +20,7 @@ from datetime import datetime, timedelta
 
 from postroom._internal import shell
 from postroom._internal.clock import span
-from postroom._printable import printable
+from postroom._internal.printable import printable
 from postroom.broker import QueueStatus
 from postroom.errors import StoreError
 from postroom.message import State

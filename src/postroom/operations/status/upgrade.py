@@ -15,8 +15,8 @@ from postroom.checks.consumer import database_mismatch, subscription
 from postroom.checks.finding import Finding, diagnosed
 from postroom.consumer import Consumer
 from postroom.errors import BrokerError, OperationError, SchemaMismatch, SettingsError, StoreError
-from postroom.retry import DEFAULT_RETRY
-from postroom.route import Route
+from postroom.policies.retry import DEFAULT_RETRY
+from postroom.policies.route import Route
 from postroom.store import Store
 
 _RETRIES = (

@@ -3,9 +3,9 @@
 from collections.abc import Sequence
 from dataclasses import dataclass
 
-from postroom.chain import CORRELATION, header_of
 from postroom.errors import MessageNotFound
 from postroom.message import Entry, Message
+from postroom.message.chain import CORRELATION, header_of
 from postroom.operations.notices import Notice, first_line
 from postroom.operations.running import RunningMessage
 from postroom.operations.search import trace_id_of

@@ -9,13 +9,13 @@ from dataclasses import dataclass, field, replace
 from datetime import datetime
 from functools import partial
 
-from postroom._printable import printable
+from postroom._internal.printable import printable
 from postroom.app import Postroom
 from postroom.broker import DeadLetter, HasDeadLetters, QueueStatus, with_defaults
-from postroom.chain import CAUSATION, header_of
 from postroom.consumer import Consumer
 from postroom.desk.running_rows import is_handed_over
 from postroom.message import Entry, Message, State, made_at
+from postroom.message.chain import CAUSATION, header_of
 from postroom.operations.dead.sources import BrokerSource
 from postroom.operations.groups import by_consumer, consumer_of_group, published_topic
 from postroom.operations.history import PruneCutoff

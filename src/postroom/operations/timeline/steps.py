@@ -5,14 +5,14 @@ from dataclasses import dataclass, replace
 from datetime import datetime
 
 from postroom._internal.redact import redacted
-from postroom.chain import CAUSATION, header_of
 from postroom.message import Entry, State
+from postroom.message.chain import CAUSATION, header_of
 from postroom.operations.dead.sources import NEVER
 from postroom.operations.notices import broker_title, counted
 from postroom.operations.search import trace_id_of
 from postroom.operations.timeline.evidence import Evidence
 from postroom.operations.timeline.interventions import Intervention, discard_at_mark, interventions
-from postroom.route import type_title
+from postroom.policies.route import type_title
 from postroom.store import Failure, consumer_of, inbox_route, route_title
 from postroom.store.external import is_external
 from postroom.store.waits import waits_without_failure

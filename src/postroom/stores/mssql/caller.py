@@ -3,7 +3,7 @@
 from collections.abc import Sequence
 from typing import Any
 
-from postroom.connections.outages import duplicate
+from postroom.connections.failures.outages import duplicate
 from postroom.stores.mssql.binding import COUNTED, call
 from postroom.stores.polling.steps import Caller
 from postroom.stores.sql.statements import Values

@@ -21,7 +21,7 @@ from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import Any
 
-from postroom.connections import mssql_errors
+from postroom.connections.failures import mssql_errors
 from postroom.errors import StoreError
 from postroom.stores.mssql.url import Url
 

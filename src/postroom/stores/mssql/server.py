@@ -7,8 +7,8 @@ from functools import partial
 from pymssql import _mssql
 
 from postroom._internal.redact import redacted
-from postroom.connections import mssql_errors
 from postroom.connections.detect import require_release
+from postroom.connections.failures import mssql_errors
 from postroom.errors import StoreError, StoreUnavailable
 from postroom.stores.mssql.certificates import handshake_fix, verified_login
 from postroom.stores.mssql.connection import MssqlConnection

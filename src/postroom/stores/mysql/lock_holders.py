@@ -6,7 +6,7 @@ roles may read it. So the candidates are the sessions that were there before the
 
 from datetime import timedelta
 
-from postroom.connections.outages import mysql_number
+from postroom.connections.failures.outages import mysql_number
 from postroom.store.lock_holders import LockHolder, LockHolders
 from postroom.stores.rows import text_of
 from postroom.stores.sql.dialect import Transaction

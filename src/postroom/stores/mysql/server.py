@@ -9,9 +9,9 @@ from asyncmy.constants.CLIENT import FOUND_ROWS, MULTI_STATEMENTS, SSL
 from asyncmy.errors import MySQLError
 
 from postroom._internal.redact import redacted
-from postroom.connections import mysql_errors
-from postroom.connections.outages import too_many_connections
-from postroom.connections.sqlstates import STATEMENT_TIMEOUT
+from postroom.connections.failures import mysql_errors
+from postroom.connections.failures.outages import too_many_connections
+from postroom.connections.failures.sqlstates import STATEMENT_TIMEOUT
 from postroom.errors import StoreError, StoreUnavailable
 from postroom.stores.connecting import as_connection_error
 from postroom.stores.mysql.connection import MysqlConnection, log_in

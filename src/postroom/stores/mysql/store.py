@@ -21,7 +21,7 @@ from datetime import timedelta
 from functools import partial
 from typing import Any, cast
 
-from postroom.connections.outages import mysql_number
+from postroom.connections.failures.outages import mysql_number
 from postroom.diagnostics import Problem
 from postroom.errors import MessageTooLarge, SchemaMismatch
 from postroom.store.lock_holders import LockHolders

@@ -3,7 +3,7 @@
 import asyncio
 from typing import cast
 
-from postroom.connections.outages import mysql_number
+from postroom.connections.failures.outages import mysql_number
 from postroom.errors import StoreUnavailable
 from postroom.stores.polling import transaction
 from postroom.stores.polling.actions import StepwiseActions

@@ -8,7 +8,7 @@ from contextlib import suppress
 from dataclasses import dataclass
 
 from postroom._internal.tasks import to_its_end
-from postroom.connections.outages import too_many_connections, wrong_server
+from postroom.connections.failures.outages import too_many_connections, wrong_server
 from postroom.errors import StoreError, StoreUnavailable
 from postroom.stores.connecting import AT_LIMIT, Slots, as_connection_error
 from postroom.stores.current_server import CurrentServer

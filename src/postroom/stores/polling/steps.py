@@ -13,8 +13,8 @@ from dataclasses import dataclass
 from functools import partial
 from typing import Any, ClassVar, cast
 
-from postroom._derived_ids import is_derived
 from postroom.message import CLAIMS
+from postroom.message.derived_ids import is_derived
 from postroom.store.statement import Executor, Row
 from postroom.stores.polling.transaction import repeated
 from postroom.stores.rows import text_of

@@ -17,7 +17,7 @@ from typing import Any
 import asyncpg
 
 from postroom._internal.redact import redacted
-from postroom.connections.outages import too_many_connections
+from postroom.connections.failures.outages import too_many_connections
 from postroom.errors import SettingsError
 from postroom.stores.connecting import as_connection_error
 from postroom.stores.passwords import Login, LoginSource, Password, resolve

@@ -10,7 +10,7 @@ from typing import Any
 
 from postroom._internal.redact import redacted
 from postroom._internal.tasks import discard_error, to_its_end
-from postroom.connections.outages import too_many_connections
+from postroom.connections.failures.outages import too_many_connections
 from postroom.errors import SchemaMismatch, StoreError, StoreUnavailable
 from postroom.stores.connecting import as_connection_error
 from postroom.stores.current_server import CurrentServer

@@ -2,8 +2,13 @@
 
 import asyncpg
 
-from postroom.connections.redaction import error_text
-from postroom.connections.sqlstates import STATEMENT_TIMEOUT, missing, outage_reason, sqlstate
+from postroom.connections.failures.redaction import error_text
+from postroom.connections.failures.sqlstates import (
+    STATEMENT_TIMEOUT,
+    missing,
+    outage_reason,
+    sqlstate,
+)
 from postroom.errors import StoreError, StoreUnavailable
 
 CLIENT_ERRORS = (

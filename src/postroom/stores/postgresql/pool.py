@@ -9,7 +9,7 @@ from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from typing import Any
 
-from postroom.connections.outages import too_many_connections
+from postroom.connections.failures.outages import too_many_connections
 from postroom.stores.connecting import AT_LIMIT, Slots
 
 SPARE_SECONDS = 3.0

@@ -11,7 +11,7 @@ from typing import Any
 
 from asyncpg import InsufficientPrivilegeError
 
-from postroom.connections.sqlstates import sqlstate
+from postroom.connections.failures.sqlstates import sqlstate
 from postroom.errors import StoreError
 from postroom.stores.postgresql import own_session
 from postroom.stores.postgresql.database import Database, Procedure

@@ -27,8 +27,8 @@ from datetime import timedelta
 from typing import Any
 
 from postroom._internal.logs import get_logger
-from postroom.connections.redaction import error_text
-from postroom.connections.sqlstates import sqlstate
+from postroom.connections.failures.redaction import error_text
+from postroom.connections.failures.sqlstates import sqlstate
 from postroom.diagnostics import Problem
 from postroom.errors import StoreError, StoreUnavailable
 

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Any, cast
 
 from postroom._internal.clock import nearest_moment, span_micros, to_micros
 from postroom._internal.logs import get_logger
-from postroom.connections.outages import caused_by_setup, disk_full
+from postroom.connections.failures.outages import caused_by_setup, disk_full
 from postroom.diagnostics import Problem
 from postroom.errors import SchemaMismatch, StoreError, StoreUnavailable
 from postroom.message import Entry, Message, State

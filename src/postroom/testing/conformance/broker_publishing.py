@@ -7,10 +7,10 @@ from typing import Any
 
 import pytest
 
-from postroom._cloudevents import event_of
 from postroom.broker import Broker
 from postroom.errors import BrokerUnavailable, NotAttempted, RefusedForGood, RefusedForNow
 from postroom.message import REPLAY, Message
+from postroom.message.cloudevents import event_of
 from postroom.testing.conformance._deadline import answered_within
 from postroom.testing.conformance.broker_stage import (
     TIMEOUT,

@@ -3,7 +3,7 @@
 import asyncio
 from dataclasses import replace
 
-from postroom.connections.sqlstates import UNIQUE_VIOLATION, sqlstate
+from postroom.connections.failures.sqlstates import UNIQUE_VIOLATION, sqlstate
 from postroom.message import CLAIMS
 from postroom.testing.conformance.stage import SECOND, Stage, StoreHooks, message, sent
 

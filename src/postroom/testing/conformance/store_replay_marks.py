@@ -3,8 +3,8 @@
 from collections.abc import Sequence
 
 from postroom.message import REPLAY, Message, State
+from postroom.policies.route import Route
 from postroom.relay.publisher import BrokerCarrier
-from postroom.route import Route
 from postroom.store import Kept, Query, inbox_route
 from postroom.store.lane import Lane
 from postroom.testing.conformance.stage import SECOND, Stage, StoreHooks, dead, message, retry, sent

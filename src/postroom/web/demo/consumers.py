@@ -6,7 +6,7 @@ from contextlib import AbstractContextManager
 from datetime import UTC, datetime, timedelta
 
 from postroom.consumer import Consumer, Context
-from postroom.retry import Backoff, RetryPolicy
+from postroom.policies.retry import Backoff, RetryPolicy
 from postroom.store import Store
 from postroom.web.demo.faults import CardProcessorError, CarrierError, Faults, OutOfStockError
 from postroom.web.demo.messages import OrderPlaced, ParcelShipped, PickupReminder

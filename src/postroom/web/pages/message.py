@@ -8,7 +8,7 @@ from starlette.responses import Response
 from postroom._internal.logs import get_logger
 from postroom._internal.sensitive_errors import hide_text
 from postroom.broker import HasDeadLetters
-from postroom.connections.redaction import redact_error
+from postroom.connections.failures.redaction import redact_error
 from postroom.errors import MessageNotFound
 from postroom.message import Entry, Message, State, is_sensitive
 from postroom.operations import Search, Timeline

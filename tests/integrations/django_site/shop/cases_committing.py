@@ -17,7 +17,7 @@ from django.test import TransactionTestCase, override_settings
 
 from postroom import events
 from postroom.codecs import encode
-from postroom.connections.outages import conflict
+from postroom.connections.failures.outages import conflict
 from postroom.consumer import Result
 from postroom.errors import HandlerTimeout, NoTransaction
 from postroom.integrations.django import DjangoConsumer, put

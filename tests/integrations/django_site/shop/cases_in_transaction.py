@@ -10,7 +10,7 @@ from django.test import TestCase, override_settings
 
 from postroom import Inbox
 from postroom.codecs import encode
-from postroom.connections.redaction import error_text
+from postroom.connections.failures.redaction import error_text
 from postroom.consumer import Result
 from postroom.errors import NoTransaction, SettingsError
 from postroom.integrations.django import DjangoConsumer, get_postroom, put

@@ -17,17 +17,17 @@ from django.test import TestCase, TransactionTestCase, override_settings, tag
 from django.utils import timezone
 
 from postroom import Backoff, Message, RetryPolicy, chain_headers
-from postroom._derived_ids import DerivedIds
-from postroom.chain import caused_by
 from postroom.connections.await_check import AwaitCheck
-from postroom.connections.django_scope import call_sessions
-from postroom.connections.tracked_threads import threads_working_for, track_running_loop
+from postroom.connections.django.scope import call_sessions
+from postroom.connections.handlers.tracked_threads import threads_working_for, track_running_loop
 from postroom.errors import InvalidMessage, NoTransaction, UnknownType
 from postroom.integrations.django import get_postroom
 from postroom.integrations.django.celery import OutboxTask
 from postroom.integrations.django.tables import outbox_entries
 from postroom.integrations.django.tasks import signals
 from postroom.integrations.django.testing import deliver, outbox_messages
+from postroom.message.chain import caused_by
+from postroom.message.derived_ids import DerivedIds
 from shop import jobs
 from shop.models import Invoice
 

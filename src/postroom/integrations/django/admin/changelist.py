@@ -11,7 +11,7 @@ from django.db.models import QuerySet
 from django.http import HttpRequest
 from django.utils.text import Truncator
 
-from postroom._printable import encodable
+from postroom._internal.printable import encodable
 from postroom.errors import PostroomError
 from postroom.integrations.django.admin.outboxes import OutboxChoice
 from postroom.integrations.django.admin.queries import (

@@ -6,13 +6,13 @@ from django.utils import formats, timezone
 from django.utils.html import format_html
 from django.utils.text import Truncator
 
+from postroom._internal.printable import encodable
 from postroom._internal.redact import redacted
-from postroom._printable import encodable
 from postroom.integrations.django.admin.text import place_of
 from postroom.integrations.django.models import DeadLetter
 from postroom.operations.decoded import PayloadDecoder
 from postroom.operations.notices import first_line
-from postroom.route import type_title
+from postroom.policies.route import type_title
 
 _ERROR_CHARACTERS = 140
 _ID_CHARACTERS = 12

@@ -17,8 +17,8 @@ from django.urls import URLPattern, path, reverse, reverse_lazy
 from django.views.decorators.http import require_http_methods, require_POST, require_safe
 
 from postroom._internal.clock import span
+from postroom._internal.printable import encodable
 from postroom._internal.redact import error_outline, redacted
-from postroom._printable import encodable
 from postroom.errors import DuplicateRisk, InvalidOperation, OperationError, PostroomError
 from postroom.integrations.django.admin import queries
 from postroom.integrations.django.admin.changelist import DeadLetterList
@@ -34,7 +34,7 @@ from postroom.operations import Operations, RunningMessage
 from postroom.operations.changes.model import Applied, Preview
 from postroom.operations.notices import counted, has_outage
 from postroom.operations.running import cancel_effects, running_messages
-from postroom.route import type_title
+from postroom.policies.route import type_title
 
 if TYPE_CHECKING:
     _ModelAdmin = admin.ModelAdmin[DeadLetter]

@@ -8,7 +8,7 @@ from typing import Literal, Self
 from django.contrib.admin.views.main import SEARCH_VAR
 from django.http import HttpRequest
 
-from postroom._printable import encodable
+from postroom._internal.printable import encodable
 from postroom.app import Postroom
 from postroom.errors import AmbiguousPosition, ConsumerNotFound, MessageNotFound
 from postroom.integrations.django.admin.references import Reference

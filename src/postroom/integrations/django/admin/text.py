@@ -2,8 +2,8 @@
 
 import re
 
+from postroom._internal.printable import encodable
 from postroom._internal.redact import redacted
-from postroom._printable import encodable
 from postroom.errors import PostroomError
 from postroom.store import consumer_of
 

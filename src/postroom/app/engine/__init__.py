@@ -1,0 +1,1 @@
+"""The application's SQLAlchemy engine: create it from a URL, and derive the store from it."""

@@ -1,0 +1,1 @@
+"""Django's database connections: statements, transactions and the scope of a handler."""

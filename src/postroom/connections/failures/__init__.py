@@ -1,0 +1,1 @@
+"""Classify, explain and redact the errors of database clients."""

@@ -1,0 +1,1 @@
+"""Guard and clean up the connections that a handler uses, whatever their client library."""

@@ -1,1 +1,0 @@
-"""SQLAlchemy sessions: write messages at commit, and derive an application from an engine."""

@@ -1,0 +1,3 @@
+from tests.integrations.conftest import outbox, place, simple, template
+
+__all__ = ["outbox", "place", "simple", "template"]
