@@ -12,7 +12,19 @@ from functools import partial
 from pathlib import Path
 from typing import NamedTuple
 
-from bench import advice, consume, embedded, end_to_end, memory, move, put, relay, report, tasks
+from bench import (
+    advice,
+    amqp_client,
+    consume,
+    embedded,
+    end_to_end,
+    memory,
+    move,
+    put,
+    relay,
+    report,
+    tasks,
+)
 from bench.growth import suite as growth
 from bench.report import Result
 from bench.service import RunFailed
@@ -40,6 +52,7 @@ SUITES = {
     "tasks": Suite(tasks.measure, 3),
     "relay": Suite(relay.measure, 3),
     "debezium": Suite(relay.measure_debezium, 3),
+    "amqp-client": Suite(amqp_client.measure, 3),
     "put": Suite(put.measure, 3),
     "embedded": Suite(embedded.measure, 3),
     "move": Suite(move.measure, 1),

@@ -21,6 +21,8 @@ _UNITS = {
     "commits": "/s",
     "CPU": " µs",
     "database CPU": " µs",
+    "CPU to publish": " µs",
+    "CPU to consume": " µs",
     "total CPU": " µs",
     "share of a core": "%",
     "statements": "",

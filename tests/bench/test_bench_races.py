@@ -5,6 +5,7 @@ from dataclasses import replace
 
 import pytest
 
+from bench import amqp_client
 from bench.apps.workload import Workload
 from bench.consume import CONSUMERS, consuming
 from bench.drain import Comparison, Sample, check_effects, figures_between, race, wait_for
@@ -67,3 +68,12 @@ def test_a_consumer_drains_its_backlog(bench, rabbitmq, name):
 
     with consuming(bench, "RabbitMQ", replace(CONSUMERS[name], messages=20, keys=3)) as service:
         assert wait_for(service, service.effects, 20) == 20
+
+
+@pytest.mark.soak
+def test_the_amqp_client_passes_its_backlog(bench, rabbitmq):
+    bench.urls["RabbitMQ"] = rabbitmq
+
+    figures = amqp_client.run(bench, Workload(messages=20), amqp_client.postroom_client)
+
+    assert min(figures["CPU to publish"], figures["CPU to consume"]) > 0
