@@ -16,7 +16,7 @@ from weakref import WeakSet
 
 from postroom._internal.durations import duration
 from postroom._internal.redact import redacted
-from postroom._internal.settings_reader import flag, size, suggestion
+from postroom._internal.user_input import flag, size, suggestion
 from postroom.broker import Broker
 from postroom.brokers.security import check_security
 from postroom.errors import SettingsError

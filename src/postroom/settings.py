@@ -13,28 +13,24 @@ from urllib.parse import parse_qsl, quote, unquote
 
 from postroom._internal.arguments import check_fields
 from postroom._internal.clock import check_span
-from postroom._internal.durations import DEFAULT_LIMIT, Duration, convert_durations
+from postroom._internal.durations import DEFAULT_LIMIT, Duration, convert_durations, duration
 from postroom._internal.endpoint import Endpoint
 from postroom._internal.logs import get_logger
 from postroom._internal.redact import redacted
+from postroom._internal.settings_file import read_file
 from postroom._internal.settings_reader import (
     COUNT,
     FLAG,
-    GRACE,
     NAME,
     NAMES,
+    PATTERNS,
     URL,
     Kind,
-    Named,
     Reader,
     Table,
-    Tables,
-    dotted_keys,
-    named_tables,
-    parse,
-    suggestion,
     table_of,
 )
+from postroom._internal.user_input import suggestion
 from postroom.errors import SettingsError
 from postroom.message import Limits
 from postroom.policies.retry import RetryPolicy
@@ -180,10 +176,7 @@ class Settings:
         """Reject invalid values and combinations."""
         convert_durations(self, "grace", error=SettingsError)
         check_fields(self, SettingsError)
-        try:
-            object.__setattr__(self, "sends", _sent_entries(list(self.sends)))
-        except ValueError:
-            raise SettingsError(f"sends must be {_SENDS.wanted}") from None
+        object.__setattr__(self, "sends", tuple(map(_sent_entry, self.sends)))
         try:
             check_span("grace", self.grace or timedelta(0))
         except ValueError as error:
@@ -261,7 +254,7 @@ class Settings:
         file = _file(path, environ)
         if file is None:
             return cls.from_mapping({}, environ=environ)
-        settings = cls.from_mapping(_document(file), source=str(file), environ=environ)
+        settings = cls.from_mapping(read_file(file), source=str(file), environ=environ)
         return _with_resolved_paths(file, settings, _variables(_table(), environ))
 
     @classmethod
@@ -412,22 +405,20 @@ def _with_resolved_paths(file: Path, settings: Settings, variables: Collection[s
 # The tables of the file
 
 
-def _sent_entries(value: object) -> tuple[object, ...]:
-    if not isinstance(value, list | tuple):
-        raise ValueError  # noqa: TRY004 - as a `Kind` reports it
-    entries = tuple(tuple(entry) if isinstance(entry, list) else entry for entry in value)
-    for pair in (entry for entry in entries if isinstance(entry, tuple)):
-        if len(pair) != 2 or not isinstance(pair[1], str):  # noqa: PLR2004
-            raise ValueError
-    return entries
-
-
 _SENDS = Kind(
-    wanted="a list of classes, or of pairs of a class and a topic",
-    example='["shop.events:OrderPlaced"]',
-    read=_sent_entries,
-    toml=True,
+    tuple[Any, ...],
+    "a list of classes, or of pairs of a class and a topic",
+    '["shop.events:OrderPlaced"]',
 )
+
+
+def _sent_entry(entry: object) -> object:
+    match entry:
+        case [sent, str(topic)]:
+            return sent, topic
+        case [*_]:
+            raise SettingsError(f"sends must be {_SENDS.wanted}")
+    return entry
 
 
 @cache
@@ -439,18 +430,18 @@ def _table() -> Table:
         {
             "store": URL,
             "broker": URL,
-            "grace": GRACE,
-            "brokers": Named(URL),
+            "grace": Kind(timedelta, "a duration", '"25s"', duration),
+            "brokers": Table({}, others=URL),
             "outbox_name": NAME,
-            "outboxes": Named(URL),
+            "outboxes": Table({}, others=URL),
             "discovery": table_of(Discovery()),
             "relay": Table(timing, relay.build),
-            "routes": Tables(table_of(Route(), retry=_retry_table(RetryPolicy()))),
+            "routes": replace(table_of(Route(), retry=_retry_table(RetryPolicy())), repeated=True),
             "retention": Table({"keep_sent": FLAG, **table_of(Retention()).keys}, _retention),
             "limits": table_of(Limits()),
             "log": table_of(LogOptions()),
             "health": table_of(HealthOptions(), accept_losses=NAMES),
-            "webhooks": Tables(_endpoint_table()),
+            "webhooks": _endpoint_table(),
             "sends": _SENDS,
         },
         _settings,
@@ -463,12 +454,11 @@ def _endpoint_table() -> Table:
         "url": replace(URL, example='"https://example.com/hook"'),
         "secret": replace(URL, wanted="a secret", example='"whsec_..."'),
         "secret_env": replace(NAME, example='"CRM_WEBHOOK_SECRET"'),
-        "types": table_of(Route()).keys["types"],
+        "types": PATTERNS,
         "concurrency": COUNT,
     }
-    return Table(
-        keys, lambda values: Endpoint(values.pop("name", ""), values.pop("url", ""), **values)
-    )
+    missing: dict[str, Any] = {"name": "", "url": ""}  # `Endpoint` explains that they are required
+    return Table(keys, lambda values: Endpoint(**missing | values), repeated=True)
 
 
 def _retention(values: dict[str, Any]) -> tuple[bool | None, Retention]:
@@ -506,19 +496,11 @@ def _file(path: Path | str | None, environ: Mapping[str, str]) -> Path | None:
     return Path(named)
 
 
-def _document(file: Path) -> Mapping[str, Any]:
-    try:
-        # utf-8-sig: some editors write a byte order mark, which TOML rejects.
-        return parse(file.read_text("utf-8-sig"), str(file))
-    except UnicodeDecodeError as error:
-        raise SettingsError(f"{file}: not UTF-8: {error.reason}; save it as UTF-8") from error
-    except OSError as error:
-        raise SettingsError(f"{file}: cannot be read: {error.strerror}") from error
-
-
 def _variables(table: Table, environ: Mapping[str, str]) -> dict[str, tuple[str, str]]:
-    known = {PREFIX + key.replace(".", "__").upper(): key for key in dotted_keys(table)}
-    named = {f"{PREFIX}{key.upper()}": key for key in named_tables(table)}
+    keys = {key: kind for key, kind in table.walk() if "[]" not in key}
+    names = {PREFIX + key.replace(".", "__").upper(): key for key in keys}
+    known = {name: key for name, key in names.items() if isinstance(keys[key], Kind)}
+    named = {name: key for name, key in names.items() if key in {"brokers", "outboxes"}}
     found = {}
     for name, text in environ.items():
         section, _, own = name.partition("__")

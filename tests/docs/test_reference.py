@@ -10,7 +10,7 @@ import pytest
 import typer.main
 
 import postroom
-from postroom._internal.settings_reader import dotted_keys
+from postroom._internal.settings_reader import Kind
 from postroom.cli.exit_codes import MEANINGS
 from postroom.cli.main import app
 from postroom.codecs.encoding import PutOptions
@@ -77,7 +77,7 @@ def test_every_setting_is_in_the_reference_with_its_default(
 ) -> None:
     rows = re.findall(r"^\| `([\w.]+)` \| `(.+?)` \|", section(SETTINGS, name), re.MULTILINE)
 
-    known = {key.partition(".")[2] for key in dotted_keys(_table()) if key.startswith(f"{name}.")}
+    known = {key for key, kind in _table().keys[name].walk() if isinstance(kind, Kind)}
     automatic = re.findall(r"^\| `([\w.]+)` \| automatic \|", section(SETTINGS, name), re.MULTILINE)
     assert {key for key, _ in rows} | set(automatic) == known
     monkeypatch.chdir(tmp_path)

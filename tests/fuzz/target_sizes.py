@@ -2,7 +2,7 @@
 
 from contextlib import suppress
 
-from postroom._internal.settings_reader import size
+from postroom._internal.user_input import size
 
 SEEDS = [b"1_048_576", b"8MiB", b"1.5 gb", b"64Ki", b"1M", b"0.0001kB", b"9" * 5000]
 

@@ -11,7 +11,7 @@ from hypothesis import strategies as st
 
 from postroom._internal.durations import duration
 from postroom._internal.redact import redacted
-from postroom._internal.settings_reader import size
+from postroom._internal.user_input import size
 from postroom.observe.logs import Line, handler
 from postroom.stores.postgresql.url import parse_url
 from tests.fuzz import target_durations, target_redaction, target_sizes, target_store_urls

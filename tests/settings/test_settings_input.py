@@ -6,7 +6,7 @@ from datetime import timedelta
 import pytest
 
 from postroom._internal.durations import duration
-from postroom._internal.settings_reader import size
+from postroom._internal.user_input import size
 from postroom.cli.views.template import template
 from postroom.errors import SettingsError
 from postroom.settings import Settings

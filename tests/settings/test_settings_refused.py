@@ -85,6 +85,12 @@ def test_variables_of_others_with_our_prefix_are_left_alone(tmp_path: Path) -> N
     load(tmp_path, "", **{f"POSTROOM_{name}": "10.0.0.1" for name in names})
 
 
+def test_a_variable_for_an_outbox_with_a_dot_in_its_name_is_refused(tmp_path: Path) -> None:
+    environ = {"POSTROOM_OUTBOXES__ACME.EU": "memory:"}
+
+    assert "the outbox name 'acme.eu'" in refusal(tmp_path, "outboxes.acme = 'memory:'", **environ)
+
+
 def test_routes_by_the_environment_are_refused(tmp_path: Path) -> None:
     assert "routes are set in postroom.toml" in refusal(tmp_path, POSTROOM_ROUTES__0__NAME="a")
 

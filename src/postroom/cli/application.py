@@ -10,7 +10,7 @@ from pathlib import Path
 from typing import Any
 
 from postroom._internal.redact import redacted
-from postroom._internal.settings_reader import decoded, suggestion
+from postroom._internal.user_input import decoded, suggestion
 from postroom.app import Postroom, applications, driver_url
 from postroom.app.wiring import resources_of
 from postroom.cli.exit_codes import InvalidUsage

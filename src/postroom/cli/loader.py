@@ -9,7 +9,7 @@ from typing import Annotated, Any
 
 import typer
 
-from postroom._internal.settings_reader import suggestion
+from postroom._internal.user_input import suggestion
 from postroom.cli.exit_codes import CommandFailed, InvalidUsage
 from postroom.operations.members import AnyApp, AnyConsumer
 

@@ -29,8 +29,8 @@ import typer
 
 from postroom._internal.clock import aligned
 from postroom._internal.logs import get_logger
-from postroom._internal.settings_reader import suggestion
 from postroom._internal.tasks import in_background, unless_stopped
+from postroom._internal.user_input import suggestion
 from postroom.app import Postroom
 from postroom.app.wiring import application_on, resources_of, runner_of
 from postroom.checks.broker import missing_broker, needs_broker

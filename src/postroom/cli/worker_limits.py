@@ -12,7 +12,7 @@ from typing import Self
 
 from postroom import events
 from postroom._internal.logs import get_logger, warn_once
-from postroom._internal.settings_reader import size
+from postroom._internal.user_input import size
 from postroom.cli import windows
 from postroom.cli.exit_codes import InvalidUsage
 from postroom.cli.worker_process import Launcher, Parent

@@ -7,7 +7,7 @@ from typing import Self
 
 from postroom._internal.arguments import check_arguments
 from postroom._internal.redact import redacted
-from postroom._internal.settings_reader import suggestion
+from postroom._internal.user_input import suggestion
 from postroom.app import Postroom
 from postroom.app.wiring import resources_of, runner_of
 from postroom.broker import HasDeadLetters, QueueStatus, with_defaults

@@ -22,7 +22,7 @@ from postroom._internal.cache import BoundedCache
 from postroom._internal.endpoint import Endpoint
 from postroom._internal.logs import warn_once
 from postroom._internal.patterns import matches_glob
-from postroom._internal.settings_reader import suggestion
+from postroom._internal.user_input import suggestion
 from postroom.app.host import Host, require_sync_put
 from postroom.codecs.encoding import encode_to
 from postroom.codecs.serializers import codec_of, models_in

@@ -13,7 +13,7 @@ from typing import Annotated
 
 import typer
 
-from postroom._internal.settings_reader import decoded
+from postroom._internal.user_input import decoded
 from postroom.app import Postroom
 from postroom.cli.confirmation import user_name
 from postroom.cli.exit_codes import InvalidUsage

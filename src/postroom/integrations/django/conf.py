@@ -13,7 +13,7 @@ from typing import Any
 from django.conf import settings as django_settings
 from django.db import DEFAULT_DB_ALIAS, connections
 
-from postroom._internal.settings_reader import suggestion
+from postroom._internal.user_input import suggestion
 from postroom.consumer.options import ConsumerArguments
 from postroom.drivers import broker_guards
 from postroom.errors import SettingsError

@@ -13,7 +13,7 @@ from flask.cli import ScriptInfo
 from flask_sqlalchemy import SQLAlchemy
 
 from postroom._internal import shell
-from postroom._internal.settings_reader import suggestion
+from postroom._internal.user_input import suggestion
 from postroom.app import Postroom, require_unique_names
 from postroom.app.wiring import remove_consumers, share_middleware
 from postroom.codecs.encoding import PutOptions

@@ -13,7 +13,7 @@ from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 from dataclasses import dataclass, field
 
 from postroom._internal.arguments import check_arguments
-from postroom._internal.settings_reader import suggestion
+from postroom._internal.user_input import suggestion
 from postroom.app import Postroom
 from postroom.errors import InvalidOperation
 from postroom.operations.changes.execute import checked_actor

@@ -5,7 +5,7 @@ from collections.abc import Collection, Mapping, Sequence
 from dataclasses import dataclass, replace
 from datetime import datetime, timedelta
 
-from postroom._internal.settings_reader import suggestion
+from postroom._internal.user_input import suggestion
 from postroom.app.wiring import resources_of
 from postroom.broker import ALL_TOPICS, Broker, HasDeadLetters, QueueStatus, with_defaults
 from postroom.checks.takeovers import GUIDE, current_period, was_shared

@@ -6,7 +6,7 @@ from typing import Literal
 
 from postroom._internal.arguments import check_arguments
 from postroom._internal.redact import redacted
-from postroom._internal.settings_reader import suggestion
+from postroom._internal.user_input import suggestion
 from postroom.errors import ConsumerNotFound, InvalidOperation, StoreUnavailable
 from postroom.operations.changes.execute import announce, checked_actor, one_line
 from postroom.operations.changes.schedules import cover_pause, find_schedule

@@ -10,7 +10,7 @@ from dataclasses import dataclass, replace
 from typing import cast
 
 from postroom._internal.clock import span
-from postroom._internal.settings_reader import suggestion
+from postroom._internal.user_input import suggestion
 from postroom.broker import (
     Broker,
     HasBacklog,

@@ -5,7 +5,7 @@ from dataclasses import replace
 from datetime import datetime
 
 from postroom._internal.arguments import check_arguments
-from postroom._internal.settings_reader import suggestion
+from postroom._internal.user_input import suggestion
 from postroom.consumer.scheduler import pause_of
 from postroom.errors import InvalidOperation, SettingsError, StoreError, StoreUnavailable
 from postroom.message import Message

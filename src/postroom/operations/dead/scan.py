@@ -7,7 +7,7 @@ from dataclasses import dataclass, replace
 from typing import Self
 
 from postroom._internal.arguments import check_fields
-from postroom._internal.settings_reader import suggestion
+from postroom._internal.user_input import suggestion
 from postroom.broker import HasDeadLetters
 from postroom.desk.running_rows import are_running, is_handed_over, refusal, running_rows
 from postroom.errors import (

@@ -4,8 +4,8 @@ from collections.abc import Callable, Sequence
 from dataclasses import replace
 from datetime import datetime
 
-from postroom._internal.settings_reader import suggestion
 from postroom._internal.tasks import task_group
+from postroom._internal.user_input import suggestion
 from postroom.consumer import Consumer
 from postroom.consumer.derived import is_local
 from postroom.errors import ConsumerNotFound, InvalidOperation

@@ -1,13 +1,13 @@
 """Check the URL options that MySQL and SQL Server have in common."""
 
 from collections.abc import Sequence
-from difflib import get_close_matches
+
+from postroom._internal.user_input import suggestion
 
 
 def unknown_option(given: str, name: str, known: Sequence[str]) -> ValueError:
     """Return the error for an option that was written as `given` and normalized to `name`."""
-    close = get_close_matches(name, known, n=1)
-    hint = f"did you mean {close[0]!r}?" if close else f"known here: {', '.join(known)}"
+    hint = suggestion(name, known)
     return ValueError(f"unknown option {given!r} in the URL: remove it, or correct it; {hint}")
 
 
