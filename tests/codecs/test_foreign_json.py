@@ -48,6 +48,8 @@ def arrived(payload, content_type="application/json", encoding=None, **headers):
         arrived(WRAPPED, MASSTRANSIT),
         arrived(TEXT.encode("utf-8-sig")),
         arrived(TEXT.encode("utf-16")),
+        arrived(TEXT.encode("utf-16-be")),
+        arrived(TEXT.encode("latin-1"), 'application/json; charset="ISO-8859-1"'),
         arrived(TEXT.encode("utf-16-le"), "application/json; charset=utf-16le"),
         arrived(TEXT.encode("latin-1"), encoding="ISO-8859-1"),
         arrived(BODY, encoding="UTF-8"),
@@ -96,7 +98,7 @@ def test_a_class_may_describe_the_masstransit_envelope():
         (arrived(b""), "empty, as in a Kafka tombstone"),
         (arrived(REGISTRY + b"\x0aK\xc3\xb6ln"), "Avro or Protobuf"),
         (arrived(REGISTRY + b"\x80\x01", encoding="utf-8"), "Avro or Protobuf"),
-        (arrived(TEXT.encode("utf-16-be")), "name the charset"),
+        (arrived(b"\0\0\0\x01\x86\x0aK\xc3\xb6ln"), "Avro or Protobuf"),
         (
             arrived(zlib.compress(b" " * 2_000_000), compression="application/x-gzip"),
             "more than 1048576 bytes",

@@ -24,10 +24,10 @@ import msgspec
 
 from postroom.codecs.errors import JSON_ERRORS
 from postroom.codecs.foreign import (
-    CHARSET,
     CONTENT_ENCODING,
     MAX_DECOMPRESSED,
     charset,
+    charset_label,
     may_be_json,
     media_type,
     plain_json,
@@ -152,5 +152,4 @@ def _payload(data: bytes | None, content_type: str) -> bytes:
     media = media_type(content_type)
     if media.endswith(("/json", "+json")):
         return data
-    named = CHARSET.search(content_type)
-    return _text(data).encode(charset(named[1]) if named else "utf-8")
+    return _text(data).encode(charset(charset_label(content_type) or "utf-8"))

@@ -7,6 +7,7 @@ class.
 """
 
 import codecs
+import email.message
 import json
 import re
 import zlib
@@ -22,7 +23,6 @@ from postroom.message import Limits, Message
 
 MAX_DECOMPRESSED = Limits().max_payload_bytes
 CONTENT_ENCODING = "content-encoding"
-CHARSET = re.compile(r';\s*charset="?([\w.:-]+)', re.IGNORECASE)
 _UNSPECIFIC = {"text/plain", "application/octet-stream"}
 """Content types that senders or their drivers use for JSON when none was set."""
 _MASSTRANSIT = "application/vnd.masstransit+json"
@@ -35,13 +35,6 @@ _REGISTRY_PREFIX = 5
 _REGISTRY_JSON = re.compile(rb"\0.{4}\s*[{\[]", re.DOTALL)
 SERVICE_ID = "postroom-service-id"
 """A header that repeats the id if the broker chose it, and the message also has a `sender_id`."""
-_BOMS = (
-    (codecs.BOM_UTF8, "utf-8-sig"),
-    (codecs.BOM_UTF32_LE, "utf-32"),
-    (codecs.BOM_UTF32_BE, "utf-32"),
-    (codecs.BOM_UTF16_LE, "utf-16"),
-    (codecs.BOM_UTF16_BE, "utf-16"),
-)
 _NOT_CHARSETS = {"idna", "punycode", "unicode-escape", "raw-unicode-escape"}
 NEAR_NEXT_SECOND = b".999999"
 """Only a payload with this text needs `without_rounding`."""
@@ -74,6 +67,13 @@ def may_be_json(content_type: str) -> bool:
     return (
         media.endswith(("/json", "+json", "/x-json")) or media in _UNSPECIFIC or not is_media_type
     )
+
+
+def charset_label(content_type: str) -> str:
+    """Return the content type's parameter `charset`; empty if it has none."""
+    headers = email.message.Message()
+    headers["content-type"] = content_type.strip('"') if content_type[:1] == '"' else content_type
+    return headers.get_content_charset("")
 
 
 def charset(name: str) -> str:
@@ -112,17 +112,12 @@ def _header(message: Message, name: str) -> str:
 
 
 def _in_utf8(payload: bytes, content_type: str, labels: list[str]) -> bytes:
-    for mark, name in _BOMS:
-        if payload.startswith(mark):
-            return payload.decode(name).encode()
+    if (encoding := json.detect_encoding(payload)) != "utf-8":
+        return payload.decode(encoding).encode()
     if not _is_utf8(payload):
-        for label in (*CHARSET.findall(content_type), *labels):
+        for label in (charset_label(content_type), *labels):
             with suppress(LookupError):
-                name = charset(label)
-                if name in {"utf-16", "utf-32"}:
-                    # JSON starts with an ASCII character, which shows the byte order.
-                    name += "-be" if payload.startswith(b"\0") else "-le"
-                return payload.decode(name).encode()
+                return payload.decode(charset(label)).encode()
         if unknown := set(labels) - {"gzip", "x-gzip", "deflate", "identity"}:
             raise _unsupported(f"content encoding {min(unknown):.40}")
     return payload
@@ -141,7 +136,7 @@ def _refuse_binary(payload: bytes, compression: str) -> None:
     if payload.startswith(b"\0"):
         raise ValueError(
             "the payload starts with byte 0 and is not JSON: handle Avro or Protobuf from a Schema "
-            "Registry as bytes; for UTF-16 or UTF-32, name the charset in the content type"
+            "Registry as bytes"
         )
 
 
