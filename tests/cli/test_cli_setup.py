@@ -146,7 +146,6 @@ def test_every_help_has_examples(shop: Shop, command: tuple[str, ...]) -> None:
     text = shop.cli(*command, "--help").out
 
     assert "Usage: " in text
-    assert [part for part in ("<bool>", "<str>", "<list", "...]...", "{MOD") if part in text] == []
     if command not in {("dead",), ("held",)}:
         assert f"postroom {' '.join(command)}" in text.partition("Examples:")[2]
 

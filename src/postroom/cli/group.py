@@ -1,7 +1,4 @@
-"""The root command group: its global options, its help, and exit codes for errors.
-
-The help has commands by task, and plain placeholders.
-"""
+"""The root command group: its global options, its commands by task, and exit codes for errors."""
 
 import errno
 import traceback
@@ -45,20 +42,19 @@ class RootGroup(TyperGroup):
     """Takes the global options before and after the command, and prints errors."""
 
     def __init__(self, **options: Any) -> None:
-        """Build the group, and arrange the help of all commands."""
+        """Build the group, with its commands in the order of their tasks."""
         super().__init__(**options)
-        _arrange_help(self)
+        for task, names in _TASKS.items():
+            for name in filter(self.commands.__contains__, names):
+                command: Any = self.commands.pop(name)
+                command.rich_help_panel = task
+                self.commands[name] = command
 
     def main(self, *args: Any, **options: Any) -> Any:
         """Run the command line."""
         accept_any_character()
         # Typer would replace a pattern such as `--outbox "*"` with the names of files.
         return super().main(*args, **{**options, "windows_expand_args": False})
-
-    def format_help(self, ctx: Any, formatter: Any) -> None:
-        """Also tidy the options for completion, which Typer adds after it has built the group."""
-        _set_placeholders(self)
-        super().format_help(ctx, formatter)
 
     def parse_args(self, ctx: Any, args: list[str]) -> list[str]:
         """Move the global options to the front, where they are declared."""
@@ -144,39 +140,3 @@ def _split_globals(args: Sequence[str]) -> tuple[list[str], list[str]]:
         else:
             rest.append(arg)
     return front, rest
-
-
-def _arrange_help(root: Any) -> None:
-    """Put the commands in the order of their tasks, and tidy their parameters."""
-    for task, names in _TASKS.items():
-        for name in filter(root.commands.__contains__, names):
-            command = root.commands.pop(name)
-            command.rich_help_panel = task
-            root.commands[name] = command
-    _tidy_command(root)
-
-
-def _tidy_command(command: Any) -> None:
-    _set_placeholders(command)
-    for subcommand in getattr(command, "commands", {}).values():
-        _tidy_command(subcommand)
-
-
-def _set_placeholders(command: Any) -> None:
-    """Show placeholders such as `--key KEY` where Typer shows Python types and adds brackets."""
-    for parameter in command.get_params(command.context_class(command)):
-        if parameter.param_type_name == "argument":
-            _tidy_argument(parameter)
-        elif parameter.is_flag:
-            parameter.metavar = ""
-        elif parameter.metavar is None:
-            choices = getattr(parameter.type_descriptor, "choices", None) or ()
-            listed = "|".join(str(getattr(choice, "value", choice)) for choice in choices)
-            parameter.metavar = listed or parameter.opts[0].lstrip("-").upper()
-
-
-def _tidy_argument(argument: Any) -> None:
-    name = argument.metavar = argument.metavar or argument.name.upper()
-    usage = (name if argument.required else f"[{name}]") + ("" if argument.nargs == 1 else "...")
-    argument.get_usage_pieces = lambda *_, **__: [usage]
-    argument.display_type_rich = lambda *_, **__: None

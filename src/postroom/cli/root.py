@@ -12,10 +12,10 @@ from postroom.cli.exit_codes import MEANINGS, InvalidUsage
 from postroom.cli.group import RootGroup
 from postroom.cli.output import rewording, suggesting_outbox
 from postroom.cli.reaper import become_reaper_if_init
-from postroom.cli.runtime import EPILOG_BREAK, GlobalOptions, examples
+from postroom.cli.runtime import GlobalOptions, examples
 from postroom.cli.suggestions import for_program, program_of
 
-_EPILOG = EPILOG_BREAK.join(
+_EPILOG = "\n".join(
     [
         examples(
             "postroom init && postroom relay",

@@ -2,7 +2,6 @@
 
 import asyncio
 import logging
-import re
 import signal
 import sys
 import threading
@@ -113,14 +112,9 @@ class GlobalOptions:
         return Settings.load(self.config)
 
 
-_TYPER_VERSION = tuple(int(part) for part in re.findall(r"\d+", typer.__version__))
-EPILOG_BREAK = "\n" if _TYPER_VERSION >= (0, 27, 1) else "\n\n"
-"""A line break in an epilog; older Typer turns a single newline into a space."""
-
-
 def examples(*lines: str) -> str:
     """Return the epilog of a command: one example per line."""
-    return EPILOG_BREAK.join(["Examples:", *(f"  $ {line}" for line in lines)])
+    return "\n".join(["Examples:", *(f"  $ {line}" for line in lines)])
 
 
 def global_options(context: typer.Context) -> GlobalOptions:
