@@ -1,4 +1,8 @@
-"""Read durations that are given as text or as seconds."""
+"""Read durations that are given as text or as seconds.
+
+The standard library has no parser for them, and this one must refuse ambiguous text instead of
+guessing: a retention of `6M` or `30`, read as minutes or seconds, would prune far too early.
+"""
 
 import re
 from datetime import timedelta

@@ -1,6 +1,7 @@
 """Parse broker URLs into servers, credentials, path and query.
 
-No error quotes any part of a URL, because in a malformed one any part may belong to the password.
+`urlsplit` alone cannot read a cluster's list of servers, and its errors quote a port. No error here
+quotes any part of a URL, because in a malformed one any part may belong to the password.
 """
 
 import re

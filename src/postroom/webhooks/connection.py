@@ -1,6 +1,10 @@
 """One HTTP/1.1 connection: h11, the parser of httpx, on an asyncio transport.
 
-httpx itself cannot race given addresses, nor verify a host's name in a tunnel to its address.
+The client of httpx cannot replace this module, the connector and the pool. Through a proxy it
+ignores `sni_hostname`, so a tunnel to a checked address fails the certificate check, and a tunnel
+to the name lets the proxy resolve it to a private address. It would also lose webhooks: it accepts
+an early 2xx although the body never arrives, and takes a surplus response for the next request's.
+
 Failures are raised as the exceptions of httpx, which a sender's `errors` may name.
 """
 

@@ -1,8 +1,9 @@
 """Adapt nats-py, using only its connecting, TLS, login, keepalive and protocol parser.
 
-The rest of the client is unsuitable: it buffers publishes while it reconnects, its futures never
-complete if the server refuses a message, and a header that it cannot parse stops its read loop
-permanently. So messages are written directly to the socket, and received as raw bytes.
+The rest of the client is unsuitable. It sends buffered publishes after it has reconnected, which
+can reorder a key's messages. Its futures never complete if the server refuses a message, and a
+header that it cannot parse stops its read loop permanently. So messages are written directly to the
+socket, and received as raw bytes.
 
 In 2.16, a status or subject that is not UTF-8, or a late reply to `flush`, also ends that loop,
 while the client still reports a connection. It drops header bytes that are not UTF-8, and names

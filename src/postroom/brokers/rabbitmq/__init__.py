@@ -1,9 +1,10 @@
 """RabbitMQ driver: topics are routing keys of an exchange, and groups are queues.
 
-The driver implements AMQP 0-9-1 itself. pamqp took 24 µs to pack a message, against 4.7 µs for
-`frames.py` (for 160 bytes), and fails on a header that is not UTF-8. So pamqp handles only
-control methods, and property tests compare `frames.py` with it. AMQP 1.0, streams and publishing
-over several connections are not supported.
+The driver implements AMQP 0-9-1 itself, because aio-pika needs several times the CPU for a message,
+which would slow down batched deliveries; the benchmark `amqp-client` compares the two. pamqp took
+24 µs to pack a message, against 4.7 µs for `frames.py` (for 160 bytes), and fails on a header that
+is not UTF-8. So pamqp handles only control methods, and property tests compare `frames.py` with it.
+AMQP 1.0, streams and publishing over several connections are not supported.
 
 - A message's lane is a header, which costs 64 bindings per partitioned group. In the routing key it
   would break other subscribers, and in `BCC` it would match wildcard bindings further on.
