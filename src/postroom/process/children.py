@@ -6,7 +6,6 @@ servers see no disconnect, and keep that worker's transactions, locks and delive
 
 import os
 import signal
-import sys
 import threading
 import time
 from collections.abc import Iterator
@@ -14,8 +13,6 @@ from contextlib import contextmanager, suppress
 from pathlib import Path
 
 _INTERVAL = 0.25
-_STARTS_A_PROGRAM = frozenset({"subprocess", "asyncio.subprocess"})
-"""Modules whose forks are followed by `exec`, which closes the sockets."""
 _workers: list[int] = []
 """The process id for each open block; a child inherits the list."""
 
@@ -50,10 +47,8 @@ def _kill_if_forked(pid: int) -> None:
 def _watch_in_child() -> None:
     if not _workers:
         return
-    caller = sys._getframe().f_back  # noqa: SLF001 - documented
-    if caller is not None and caller.f_globals.get("__name__") in _STARTS_A_PROGRAM:
-        return  # a `preexec_fn` may need a single thread, as `unshare` does
     # Linux's PR_SET_PDEATHSIG would fire as soon as the thread that has forked ends.
+    # An `exec` in the child ends the watching thread, and closes the sockets.
     worker = _workers[-1]
     arguments = worker, os.getsid(0), os.getppid() == worker
     threading.Thread(target=_watch, args=arguments, name="postroom-watch", daemon=True).start()
