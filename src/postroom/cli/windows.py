@@ -4,35 +4,17 @@ import sys
 
 if sys.platform == "win32":
     import asyncio
-    import ctypes
     import json
     import msvcrt
     import os
     import socket
     import subprocess
     from collections.abc import Mapping, Sequence
-    from ctypes import wintypes
     from functools import cache
     from pathlib import Path
 
     _PIPE_VARIABLE = "_POSTROOM_SOCKETS"
     _POLL = 0.05
-    _SYNCHRONIZE = 0x0010_0000
-    _WAIT_TIMEOUT = 258
-    _THIS_PROCESS = wintypes.HANDLE(-1)
-    _kernel = ctypes.WinDLL("kernel32")
-    _kernel.OpenProcess.restype = wintypes.HANDLE
-
-    class _MemoryCounters(ctypes.Structure):
-        """`PROCESS_MEMORY_COUNTERS`."""
-
-        _fields_ = (
-            ("size", wintypes.DWORD),
-            ("page_faults", wintypes.DWORD),
-            ("peak_working_set", ctypes.c_size_t),
-            ("working_set", ctypes.c_size_t),
-            ("others", ctypes.c_size_t * 6),
-        )
 
     class Process:
         """Like asyncio's class of that name, which the selector loop lacks."""
@@ -96,19 +78,3 @@ if sys.platform == "win32":
         read_end = msvcrt.open_osfhandle(int(os.environ.pop(_PIPE_VARIABLE)), os.O_RDONLY)
         with os.fdopen(read_end, encoding="ascii") as pipe:
             return dict(json.load(pipe))
-
-    def is_running(pid: int) -> bool:
-        """Return whether the process exists and has not exited."""
-        handle = wintypes.HANDLE(_kernel.OpenProcess(_SYNCHRONIZE, 0, pid))
-        if not handle:
-            return False
-        try:
-            return bool(_kernel.WaitForSingleObject(handle, 0) == _WAIT_TIMEOUT)
-        finally:
-            _kernel.CloseHandle(handle)
-
-    def working_set() -> int:
-        """Return the resident size of this process in bytes."""
-        counters = _MemoryCounters(size=ctypes.sizeof(_MemoryCounters))
-        _kernel.K32GetProcessMemoryInfo(_THIS_PROCESS, ctypes.byref(counters), counters.size)
-        return int(counters.working_set)

@@ -1,19 +1,15 @@
 """Replace a worker process after a number of messages, or above a size in memory."""
 
 import asyncio
-import os
-import sys
 import time
 from contextlib import suppress
 from dataclasses import dataclass
 from functools import partial
-from pathlib import Path
 from typing import Self
 
 from postroom import events
 from postroom._internal.logs import get_logger, warn_once
 from postroom._internal.user_input import size
-from postroom.cli import windows
 from postroom.cli.exit_codes import InvalidUsage
 from postroom.cli.worker_process import Launcher, Parent
 from postroom.consumer.attempts.running import should_postpone_replacement
@@ -130,13 +126,7 @@ class _LimitWatch:
 
 
 def resident_bytes() -> int:
-    """Return the resident size of this process; on macOS, its peak."""
-    if sys.platform == "win32":
-        return windows.working_set()
-    with suppress(OSError, IndexError, ValueError):
-        pages = int(Path("/proc/self/statm").read_bytes().split()[1])
-        return pages * os.sysconf("SC_PAGE_SIZE")
-    import resource  # noqa: PLC0415 - not on Windows
+    """Return the resident size of this process."""
+    import psutil  # noqa: PLC0415 - slow to import
 
-    peak = resource.getrusage(resource.RUSAGE_SELF).ru_maxrss
-    return peak if sys.platform == "darwin" else peak * 1024
+    return psutil.Process().memory_info().rss

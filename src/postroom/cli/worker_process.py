@@ -224,7 +224,7 @@ class Parent:
         """Die when the parent ends; a graceful stop would wait for a handler that hangs."""
         if sys.platform == "win32":
             with suppress(OSError):  # the parent's end has closed
-                while self._requests is not None and windows.is_running(pid):
+                while self._requests is not None and _is_running(pid):
                     readable, _, _ = select.select([self._requests], [], [], _INTERVAL)
                     if readable:
                         if not self._requests.recv(1):
@@ -294,13 +294,9 @@ def _inherited_socket(descriptor: int) -> socket.socket:
 
 
 def _is_running(pid: int) -> bool:
-    if sys.platform == "win32":  # there, signal 0 is Ctrl-C
-        return windows.is_running(pid)
-    try:
-        os.kill(pid, 0)
-    except OSError:
-        return False
-    return True
+    import psutil  # noqa: PLC0415 - slow to import
+
+    return psutil.pid_exists(pid)
 
 
 def _die_with_parent() -> None:

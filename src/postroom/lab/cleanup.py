@@ -11,6 +11,8 @@ from dataclasses import asdict, dataclass, field
 from pathlib import Path
 from typing import Protocol
 
+import psutil
+
 from postroom.lab.async_helpers import run_shielded
 from postroom.lab.brokers import shop_broker
 from postroom.lab.databases.urls import POSTGRESQL, store_of
@@ -129,10 +131,11 @@ def _stop_server(home: Path, pid_file: str) -> None:
     """Stop the process in `pid_file`, if it runs and belongs to the server in `home`."""
     try:
         pid = int((home / pid_file).read_text().split()[0])
-        files = [Path(f"/proc/{pid}/{name}").read_bytes() for name in ("cmdline", "environ")]
-    except OSError, ValueError, IndexError:
+        server = psutil.Process(pid)
+        texts = [*server.cmdline(), *server.environ().values()]
+    except OSError, ValueError, IndexError, psutil.Error:
         return
-    if not any(str(home).encode() in content for content in files):
+    if not any(str(home) in text for text in texts):
         return
     deadline = time.monotonic() + _TIMEOUT
     number = signal.SIGQUIT

@@ -3,13 +3,13 @@
 import asyncio
 import os
 import signal
-import subprocess
 import time
 from collections.abc import Sequence
 from contextlib import suppress
 from dataclasses import replace
-from pathlib import Path
 from typing import Any
+
+import psutil
 
 from postroom.lab.fork_server import ForkServer
 from postroom.lab.journal import JournalReader, Record
@@ -131,20 +131,9 @@ class Process:
 
 def _is_stopped(pid: int) -> bool:
     try:
-        stat = Path(f"/proc/{pid}/stat").read_text()
-    except OSError:
-        return _is_stopped_by_ps(pid)
-    return stat.rpartition(")")[2].split()[0] == "T"
-
-
-def _is_stopped_by_ps(pid: int) -> bool:
-    state = subprocess.run(
-        ["ps", "-o", "state=", "-p", str(pid)],  # noqa: S607
-        capture_output=True,
-        check=False,
-        text=True,
-    )
-    return state.stdout.strip().startswith("T")
+        return psutil.Process(pid).status() == psutil.STATUS_STOPPED
+    except psutil.NoSuchProcess:
+        return False
 
 
 async def terminate_all(processes: Sequence[Process], *, timeout: float = 3) -> None:

@@ -10,9 +10,10 @@ import subprocess
 import tempfile
 import time
 from collections.abc import Mapping
-from contextlib import suppress
 from pathlib import Path
 from typing import Any
+
+import psutil
 
 PID_FILE = "data/postmaster.pid"
 """The PID file, relative to the server's folder."""
@@ -284,13 +285,7 @@ def _accessible(folder: Path) -> bool:
 
 def _working_in(folder: Path) -> list[int]:
     """Return the PIDs with this working directory, which includes a server's orphans."""
-    found = []
-    for directory in Path("/proc").glob("[0-9]*/cwd"):
-        # The process may have exited, or may belong to another user.
-        with suppress(OSError):
-            if directory.readlink() == folder:
-                found.append(int(directory.parent.name))
-    return found
+    return [one.pid for one in psutil.process_iter(["cwd"]) if one.info["cwd"] == str(folder)]
 
 
 def _kill(pid: int) -> None:

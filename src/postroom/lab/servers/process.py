@@ -10,6 +10,8 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Any
 
+import psutil
+
 from postroom.lab.servers.postgresql import new_home
 
 PID_FILE = "pid"
@@ -17,8 +19,7 @@ PID_FILE = "pid"
 _TIMEOUT = 60.0
 _POLL_INTERVAL = 0.02
 _OUTPUT = "output"
-_STOPPED_STATES = {"T", "Z", "X"}
-"""States of threads that are stopped, or have ended."""
+_STOPPED_STATES = {psutil.STATUS_STOPPED, psutil.STATUS_ZOMBIE, psutil.STATUS_DEAD}
 
 
 class ServerProcess:
@@ -109,7 +110,7 @@ class ServerProcess:
 def send(group: int, number: signal.Signals) -> None:
     """Send a signal to a process group; after SIGSTOP, wait until all its threads have stopped.
 
-    Threads stop one by one, and the last may still answer requests. Without /proc there is no wait.
+    Threads stop one by one, and the last may still answer requests. Only Linux shows their states.
     """
     os.killpg(group, number)
     deadline = time.monotonic() + _TIMEOUT
@@ -120,12 +121,12 @@ def send(group: int, number: signal.Signals) -> None:
 
 
 def _states(group: int) -> Iterator[str]:
-    """Return the state of every thread of a process group, as in proc(5)."""
-    threads: list[Path] = []
-    for process in Path("/proc").glob("[0-9]*"):
-        with suppress(OSError):  # the process has exited
-            if os.getpgid(int(process.name)) == group:
-                threads += (process / "task").iterdir()
-    for thread in threads:
-        with suppress(OSError):  # the thread has exited
-            yield (thread / "stat").read_text().rpartition(")")[2].split()[0]
+    """Return the state of every thread of a process group."""
+    threads: list[int] = []
+    for pid in psutil.pids() if psutil.LINUX else ():
+        with suppress(OSError, psutil.Error):  # the process has exited
+            if os.getpgid(pid) == group:
+                threads += (thread.id for thread in psutil.Process(pid).threads())
+    for thread_id in threads:
+        with suppress(psutil.Error):  # the thread has exited
+            yield psutil.Process(thread_id).status()
