@@ -56,7 +56,7 @@ def test_the_import_loads_only_what_declarations_need():
     loaded = modules_after("from postroom import Postroom")
 
     assert [name for name in loaded if name.startswith(ONLY_FOR_RUNNING)] == []
-    assert len(loaded) <= 89
+    assert len(loaded) <= 93
 
 
 async def test_deferring_a_task_loads_no_consumer_relay_or_other_database(tmp_path):
@@ -67,7 +67,7 @@ async def test_deferring_a_task_loads_no_consumer_relay_or_other_database(tmp_pa
     loaded = modules_after(DEFERS_A_TASK, tmp_path)
 
     assert [name for name in loaded if name.startswith(ONLY_FOR_RUNNING + other_stores)] == []
-    assert len(loaded) <= 224
+    assert len(loaded) <= 229
 
 
 def test_opening_an_application_loads_its_relay_and_consumers():

@@ -35,7 +35,7 @@ class Bug(NamedTuple):
 
 BUGS = {
     "put-without-a-transaction": Bug(
-        "outbox/__init__.py",
+        "outbox/connections.py",
         "self._check(connection)\n        return join(connection)",
         "return join(connection)",
         covered_by="tests/connections/test_joining.py",

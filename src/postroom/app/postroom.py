@@ -39,7 +39,8 @@ from postroom.consumer.options import ConsumerArguments
 from postroom.errors import SettingsError
 from postroom.events import ConsumerPaused, Event, Observer, Stopping, Subscribed
 from postroom.message import Message
-from postroom.outbox import Outbox, QueuedMessages, SyncOutbox
+from postroom.outbox import Outbox, SyncOutbox
+from postroom.outbox.put import QueuedMessages
 from postroom.policies.route import Routes
 from postroom.settings import (
     PREFIX,

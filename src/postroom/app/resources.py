@@ -22,7 +22,8 @@ from postroom.events import Event, Observer, Warned
 from postroom.events.observers import Observers, Subscribers, naming
 from postroom.observe.failures import FailureRecorder
 from postroom.observe.health import Health
-from postroom.outbox import Outbox, SyncOutbox, put_count
+from postroom.outbox import Outbox, SyncOutbox
+from postroom.outbox.writer import put_count
 from postroom.policies.retry import Backoff
 from postroom.policies.route import DEFAULT_BROKER, Routes, introduce_routes
 from postroom.settings import Settings, require_broker

@@ -27,7 +27,7 @@ from postroom.checks.store import server_findings
 from postroom.consumer import Consumer
 from postroom.consumer.derived import is_local
 from postroom.errors import StoreError, StoreUnavailable
-from postroom.outbox import put_count
+from postroom.outbox.writer import put_count
 from postroom.policies.route import DEFAULT_BROKER
 from postroom.process.replacement import effective_grace, replaceable
 from postroom.process.signals import stopped_by_signals

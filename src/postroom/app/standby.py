@@ -12,7 +12,7 @@ from postroom._internal.tasks import wait_at_most
 from postroom.app.resources import Resources
 from postroom.errors import StoreError, StoreUnavailable
 from postroom.message import State
-from postroom.outbox import put_count
+from postroom.outbox.writer import put_count
 from postroom.store import Query
 
 _PART = "database"

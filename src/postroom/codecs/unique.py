@@ -9,7 +9,6 @@ import json
 from collections.abc import Mapping
 from dataclasses import dataclass, replace
 from datetime import UTC, datetime, timedelta
-from typing import Any, cast
 from uuid import UUID
 
 from postroom._internal.clock import check_span
@@ -138,11 +137,6 @@ def debounce_name(message_id: str, headers: Mapping[str, str]) -> str | None:
     """Return what all debounced puts of one value share; None also for copied headers."""
     name, _, owner = headers.get(DEBOUNCE, "").partition(" ")
     return name if owner and owner == message_id else None
-
-
-def options_of(unique: Unique | None) -> PutOptions:
-    """Return the options that make a later put of a prepared message unique."""
-    return {} if unique is None else {"unique": cast("Any", unique)}
 
 
 def pop_unique(options: PutOptions, event_count: int) -> Unique | None:

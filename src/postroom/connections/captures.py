@@ -1,5 +1,6 @@
 """The stores whose writes a test harness has taken over."""
 
+from collections.abc import Sequence
 from typing import Protocol
 
 from postroom.message import Message
@@ -18,7 +19,7 @@ class Capture(Protocol):
         """Return what keeps the message's claim apart from those of other tests."""
         ...
 
-    def encoded(self, events: tuple[object, ...], messages: tuple[Message, ...]) -> None:
+    def encoded(self, events: Sequence[object], messages: tuple[Message, ...]) -> None:
         """Record the event of each message."""
         ...
 

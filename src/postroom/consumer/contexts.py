@@ -15,14 +15,9 @@ from postroom.consumer.scope import ContextScope, guard_connection
 from postroom.message import Message
 from postroom.message.chain import OUTBOX
 from postroom.message.derived_ids import MOVED_FROM
-from postroom.outbox import (
-    Outbox,
-    PreparedPut,
-    SyncOutbox,
-    UnclaimedMessages,
-    in_codec_thread,
-    prepare_put,
-)
+from postroom.outbox import Outbox, SyncOutbox
+from postroom.outbox.encoder import Encoder, in_codec_thread
+from postroom.outbox.put import EncodedPut, UnclaimedMessages, parse_put
 from postroom.store import Writer
 from postroom.tracing import NO_SPAN, ProcessSpan
 
@@ -117,11 +112,11 @@ class AsyncContext[A: AsyncConnection](_BaseContext):
 class CallState:
     """What a handler without a transaction has asked for so far."""
 
-    outbox: SyncOutbox
+    encoder: Encoder
     note: Callable[[str], None]
     in_thread: Callable[[Callable[[], Any], CallScope], Awaitable[Any]]
     thread_scope: CallScope = nullcontext
-    puts: list[PreparedPut] = field(default_factory=list)
+    puts: list[EncodedPut] = field(default_factory=list)
     error: BaseException | None = None
     """Why it must stop."""
     threads: list[asyncio.Future[Any]] = field(default_factory=list)
@@ -144,10 +139,9 @@ class _BaseCallContext(_BaseContext):
 
     def _add_put(self, events: Sequence[object], options: PutOptions) -> tuple[Message, ...]:
         with self._scope, self._scope.caused_by(self.message), self._span.for_put():
-            prepared = prepare_put(self._call.outbox, events, options)
-            return self._keep(prepared)
+            return self._keep(self._call.encoder.prepare(parse_put(events, options)))
 
-    def _keep(self, prepared: PreparedPut) -> tuple[Message, ...]:
+    def _keep(self, prepared: EncodedPut) -> tuple[Message, ...]:
         self._call.puts.append(prepared)
         return UnclaimedMessages(prepared.messages) if prepared.unique else prepared.messages
 
@@ -193,10 +187,8 @@ class AsyncCallContext(_BaseCallContext):
         if not may_block(events, options):
             return self._add_put(events, options)
         with self._scope, self._scope.caused_by(self.message), self._span.for_put():
-            prepared = await in_codec_thread(
-                lambda: prepare_put(self._call.outbox, events, options)
-            )
-            return self._keep(prepared)
+            call = parse_put(events, options)
+            return self._keep(await in_codec_thread(lambda: self._call.encoder.prepare(call)))
 
     @must_await
     async def _run_sync[T](self, function: Callable[[], T]) -> T:
@@ -227,9 +219,10 @@ class AsyncCallContext(_BaseCallContext):
 
 def store_of_context(context: Any) -> Writer | None:
     """Return the store into which a handler's context puts."""
-    outbox = context._call.outbox if isinstance(context, _BaseCallContext) else context.outbox  # noqa: SLF001
-    encoder = getattr(outbox, "_encoder", None)  # a test may pass a mock
-    return getattr(encoder, "store", None)
+    if isinstance(context, _BaseCallContext):
+        return context._call.encoder.store  # noqa: SLF001
+    writer = getattr(context.outbox, "_writer", None)  # a test may pass a mock
+    return getattr(writer, "store", None)
 
 
 class _BaseBatchContext:

@@ -132,7 +132,7 @@ class ScopedSyncOutbox(SyncOutbox):
     """A context's outbox: it refuses the handler's connection after the handler."""
 
     def __init__(self, outbox: SyncOutbox, connection: object, scope: ContextScope) -> None:
-        self._encoder = outbox._encoder  # noqa: SLF001 - a copy of that object
+        self._writer = outbox._writer  # noqa: SLF001 - a copy of that object
         self._connection = connection
         self._scope = scope
 
@@ -145,7 +145,7 @@ class ScopedOutbox(Outbox):
     """The async form of `ScopedSyncOutbox`."""
 
     def __init__(self, outbox: Outbox, connection: object, scope: ContextScope) -> None:
-        self._encoder = outbox._encoder  # noqa: SLF001 - a copy of that object
+        self._writer = outbox._writer  # noqa: SLF001 - a copy of that object
         self._connection = connection
         self._scope = scope
         self._await_check = scope.await_check

@@ -3,7 +3,7 @@
 import sys
 from collections.abc import Callable
 from functools import partial
-from typing import Any, Unpack
+from typing import Any
 from weakref import ref
 
 from sqlalchemy import Connection, event
@@ -11,7 +11,6 @@ from sqlalchemy.ext.asyncio import AsyncSession, async_scoped_session
 from sqlalchemy.orm import Session, SessionTransaction
 
 from postroom._internal.logs import get_logger
-from postroom.codecs.encoding import PutOptions, may_block
 from postroom.connections import require_transaction
 from postroom.connections.captures import SERVICE_COMMITS
 from postroom.connections.sqlalchemy.late_puts import LastCommit, last_commit
@@ -25,7 +24,6 @@ from postroom.connections.sqlalchemy.sessions import (
 )
 from postroom.connections.sqlalchemy.targets import AnySession, sync_session
 from postroom.errors import PutRefused
-from postroom.outbox import QueuedMessages, ids_for, prepare_put
 from postroom.outbox.sessions import TRANSACTION_LISTENERS, SessionOutbox
 
 _log = get_logger("postroom.outbox")
@@ -36,53 +34,42 @@ USED = "postroom.put"
 class AppSessionOutbox(SessionOutbox):
     """Follows a session from its first put to the end of that transaction."""
 
-    def put(
-        self, session: AnySession, *events: object, **options: Unpack[PutOptions]
-    ) -> QueuedMessages:
-        """Queue the events for the session's commit; see `SessionOutbox.put`."""
+    def _follow(self, session: Session) -> SessionOutbox:
+        if session.autobegin and not session.in_transaction():
+            session.begin()
+        root = session.get_transaction()
+        if root is not None and self not in session.info.get(USED, ()):
+            self._start_following(session, root)
+        return self._queue_owner(session)
+
+    def _write_if_due(self, session: AnySession, outbox: SessionOutbox) -> None:
         inner = sync_session(session)
-        prepared = None
-        if not may_block(events, options):
-            with ids_for(session):
-                prepared = prepare_put(self._outbox, events, options)
-        if not events:
-            return QueuedMessages()
-        if inner.autobegin and not inner.in_transaction():
-            inner.begin()
-        if (root := inner.get_transaction()) is not None and self not in inner.info.get(USED, ()):
-            self._follow(inner, root)
-        writer = self._writer(inner)
-        pending, owner = writer._open(inner)
-        if prepared is None:
-            messages = writer._queue_unencoded(session, events, options, self._outbox)
-        else:
-            messages = writer._queue(session, pending, owner, prepared, self._outbox)
+        pending = outbox._pending(inner)
         if not pending.writing and isinstance(session, AsyncSession | async_scoped_session):
             # It cannot write without an `await`, so a connection's owner must not commit alone.
-            check_bound_commits(inner, partial(writer._has_unwritten, pending))
+            check_bound_commits(inner, partial(outbox._has_unwritten, pending))
         elif pending.writing or joins_connection(inner):
             if (inner.autoflush or pending.writing) and not inner._flushing:
                 inner.flush()
-            writer._insert(inner, pending)
-        return messages
+            outbox._insert(inner, pending)
 
-    def _writer(self, session: Session) -> SessionOutbox:
+    def _queue_owner(self, session: Session) -> SessionOutbox:
         """Return the outbox with the session's queue: two queues would reorder a key."""
         for key in session.info:
             if key is self or (isinstance(key, SessionOutbox) and _url(key) == _url(self)):
                 return key
         return self
 
-    def _follow(self, session: Session, root: SessionTransaction) -> None:
+    def _start_following(self, session: Session, root: SessionTransaction) -> None:
         connections = connections_of(session)
         for connection in connections:
             try:
-                require_transaction(connection, self._driver)
+                require_transaction(connection, self._writer.driver)
             except PutRefused:
                 if self._is_ours(session, connection):
                     raise
         session.info.setdefault(USED, []).append(self)
-        if self._writer(session) is self:
+        if self._queue_owner(session) is self:
             pending = session.info[self] = _ExpectingCommit(self)
             pending.last_commit = last_commit(session)
             # In a commit's own listeners and flush, it is too late to wait for the commit.
@@ -98,7 +85,7 @@ class AppSessionOutbox(SessionOutbox):
 
 
 def _url(outbox: SessionOutbox) -> object:
-    return outbox._store.url
+    return outbox._writer.store.url
 
 
 class _ExpectingCommit(PendingMessages):
@@ -121,8 +108,8 @@ def _warn_if_unwritten(pending: PendingMessages, commit: LastCommit) -> None:
 def _write_queued(reference: ref[Session]) -> None:
     if (session := reference()) is not None:
         for outbox in session.info.get(USED, ()):
-            writer = outbox._writer(session)
-            writer._insert(session, writer._pending(session))
+            owner = outbox._queue_owner(session)
+            owner._insert(session, owner._pending(session))
 
 
 def _on_begin(session: Session, _transaction: object, connection: Connection) -> None:

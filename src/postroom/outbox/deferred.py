@@ -1,4 +1,4 @@
-"""Postpone a blocking codec to the put's `await` or the commit, where it can use a thread."""
+"""The steps of a put that wait for its `await` or the commit: a blocking codec, and a claim."""
 
 from collections.abc import Awaitable, Callable, Generator, Mapping, Sequence
 from contextvars import copy_context
@@ -6,71 +6,56 @@ from copy import deepcopy
 from functools import partial
 from typing import Any, NoReturn
 
-from sqlalchemy.orm import SessionTransaction
 from sqlalchemy.util.concurrency import await_only, in_greenlet
 
-from postroom.codecs.blocking import in_thread
-from postroom.codecs.encoding import PutOptions
-from postroom.codecs.unique import pop_unique
-from postroom.connections.sqlalchemy.pending import PendingMessage, PendingMessages
+from postroom.connections.sqlalchemy.pending import PendingMessage
 from postroom.message import Message
-from postroom.outbox import QueuedMessages, SyncOutbox, prepare_put
+from postroom.outbox.encoder import in_codec_thread
+from postroom.outbox.put import PutCall, QueuedMessages, UnclaimedMessages
+from postroom.outbox.writer import RowWriter
 
 
-def deferred_items(
-    outbox: SyncOutbox,
-    events: Sequence[object],
-    options: PutOptions,
-    owner: SessionTransaction,
-    source: object | None = None,
-) -> list[PendingMessage]:
+def unencoded_items(writer: RowWriter, call: PutCall) -> list[PendingMessage]:
     """Return an item for each event as it is now, with the cause and the trace of this call."""
-    unique = pop_unique(options.copy(), len(events))
-    copied: Any = {
+    options: Any = {
         name: dict(value) if isinstance(value, Mapping) else value
-        for name, value in options.items()
+        for name, value in call.options.items()
     }
     context = copy_context()
 
     def encode(event: object) -> Message:
-        return context.copy().run(prepare_put, outbox, [event], copied.copy()).messages[0]
+        one = PutCall([event], options, call.unique)
+        return context.copy().run(writer.encoder.prepare, one).messages[0]
 
     items = []
-    for event in events:
+    for event in call.events:
         snapshot = event if isinstance(event, Message) else deepcopy(event)
         placeholder = Message(type=type(event).__qualname__, payload=b"")
-        item = PendingMessage(placeholder, owner, source, outbox, unique=unique)
-        item.encode = partial(encode, snapshot)
-        items.append(item)
+        items.append(PendingMessage(placeholder, writer, call.unique, partial(encode, snapshot)))
     return items
 
 
 def finish_encoding(items: Sequence[PendingMessage]) -> None:
     """Give the items their messages; in an async session, the event loop runs meanwhile."""
     for item in items:
-        if item.encode is not None:
-            item.message = await_only(in_thread(item.encode)) if in_greenlet() else item.encode()
+        if (encode := item.encode) is not None:
+            item.message = await_only(in_codec_thread(encode)) if in_greenlet() else encode()
             item.encode = None
 
 
-def finish_or_drop(pending: PendingMessages, items: Sequence[PendingMessage]) -> None:
-    """Like `finish_encoding`, but a put that raises has put nothing."""
-    try:
-        finish_encoding(items)
-    except BaseException:
-        for item in items:
-            pending.remove(item)
-        raise
-
-
-class UnencodedMessages(QueuedMessages):
-    """The result of such a put, whose messages exist only after an `await`."""
-
+class _Awaitable(QueuedMessages):
     finish: Callable[[], Awaitable[tuple[Message, ...]]]
 
     def __await__(self) -> Generator[Any, None, tuple[Message, ...]]:
-        """Encode the events, and return the messages."""
         return self.finish().__await__()
+
+
+class Unclaimed(_Awaitable, UnclaimedMessages):
+    """A unique put into an async session; without an `await`, the commit takes its claim."""
+
+
+class Unencoded(_Awaitable):
+    """A put with a blocking codec into an async session; its messages exist after the `await`."""
 
     def _refuse(self, *_: object) -> NoReturn:
         raise TypeError("await this put to get its messages, because their codec may block")

@@ -5,10 +5,9 @@ refuses to commit earlier. With `twophase=True`, messages are written before the
 also collected after each handler of a batch with chain headers.
 """
 
-from collections.abc import Awaitable, Callable, Generator, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import nullcontext
 from functools import partial
-from itertools import groupby
 from typing import Any, Unpack, cast, overload
 
 from sqlalchemy import Connection, event
@@ -18,8 +17,9 @@ from sqlalchemy.orm import Session, SessionTransaction, scoped_session
 
 from postroom._internal.logs import warn_once
 from postroom.codecs.encoding import PutOptions, may_block
-from postroom.codecs.unique import Unique, options_of
+from postroom.codecs.unique import Unique
 from postroom.connections import require_transaction
+from postroom.connections.at_once import at_once
 from postroom.connections.await_check import must_await
 from postroom.connections.sqlalchemy.client import NO_SESSION_TRANSACTION, autoflush
 from postroom.connections.sqlalchemy.late_puts import note_put
@@ -38,21 +38,17 @@ from postroom.connections.sqlalchemy.sessions import (
     write_bind,
 )
 from postroom.connections.sqlalchemy.targets import AnySession, Sessions, sync_session, target_of
+from postroom.connections.transaction import JoinedTransaction
+from postroom.connections.transaction import join as join_transaction
 from postroom.errors import NoTransaction, PutRefused
 from postroom.message import Limits, Message
-from postroom.message.chain import keeping_chain_headers, only_common_headers
+from postroom.message.chain import only_common_headers
 from postroom.message.derived_ids import require_single_cause
-from postroom.outbox import (
-    OutboxPort,
-    PreparedPut,
-    QueuedMessages,
-    SyncOutbox,
-    SyncOutboxPort,
-    UnclaimedMessages,
-    claim_for,
-    ids_for,
-    prepare_put,
-)
+from postroom.outbox import deferred
+from postroom.outbox.connections import OutboxPort, SyncOutboxPort
+from postroom.outbox.encoder import ids_for, require_distinct_ids
+from postroom.outbox.put import EncodedPut, PutCall, QueuedMessages, parse_put
+from postroom.outbox.writer import RowWriter
 from postroom.policies.route import Routes
 from postroom.store import Writer
 
@@ -106,10 +102,7 @@ class SessionOutbox:
         If sessions have several engines, `bind_arguments` selects the one that holds the outbox, as
         for `Session.connection`.
         """
-        self._outbox = SyncOutbox(store, routes=routes, limits=limits)
-        self._store = store
-        self._driver = store.name
-        self._limits = limits or Limits()
+        self._writer = RowWriter(store, routes, limits)
         self._bind_arguments = dict(bind_arguments or {})
         self._collectors: list[tuple[type[Any], Callable[[Any], Iterable[object]]]] = []
 
@@ -164,17 +157,14 @@ class SessionOutbox:
         at the commit.
         """
         inner = sync_session(session)
+        call = parse_put(events, options)
         if not events:
             return QueuedMessages()
-        pending, owner = self._open(inner)
-        if may_block(events, options):
-            messages = self._queue_unencoded(session, events, options, self._outbox)
-        else:
-            with ids_for(session):
-                prepared = prepare_put(self._outbox, events, options)
-            messages = self._queue(session, pending, owner, prepared, self._outbox)
-        if pending.writing:
-            self._write(inner, pending)
+        with ids_for(session):
+            items = self._encode(call)
+        outbox = self._follow(inner)
+        messages = outbox._queue(session, items)
+        self._write_if_due(session, outbox)
         return messages
 
     @overload
@@ -195,6 +185,22 @@ class SessionOutbox:
             sync_session(session)  # rejects what is not a session
         return _SyncPort(self, session)
 
+    def _encode(self, call: PutCall) -> list[PendingMessage]:
+        """Return an item for each event; a blocking codec runs later."""
+        if may_block(call.events, call.options):
+            return deferred.unencoded_items(self._writer, call)
+        messages = self._writer.encoder.prepare(call).messages
+        return [PendingMessage(message, self._writer, call.unique) for message in messages]
+
+    def _follow(self, _session: Session) -> SessionOutbox:
+        """Return the outbox that has the session's queue."""
+        return self
+
+    def _write_if_due(self, session: AnySession, outbox: SessionOutbox) -> None:
+        inner = sync_session(session)
+        if (pending := outbox._pending(inner)).writing:
+            outbox._write(inner, pending)
+
     def _open(self, session: Session) -> tuple[PendingMessages, SessionTransaction]:
         if not session.in_transaction() and session in outer_transactions:
             session.begin()  # its last commit has ended only a savepoint
@@ -214,90 +220,49 @@ class SessionOutbox:
             raise type(pending.refusal)(*pending.refusal.args)
         return pending, owner
 
-    def _queue(
-        self,
-        session: AnySession,
-        pending: PendingMessages,
-        owner: SessionTransaction,
-        prepared: PreparedPut,
-        outbox: SyncOutbox,
-    ) -> QueuedMessages:
-        """Queue the messages; a unique one is claimed now if the session is synchronous."""
-        messages, unique = prepared
-        if unique is None:
-            pending.add(messages, owner, outbox=outbox)
-            note_put(owner.session, messages)
-            return QueuedMessages(messages)
-        item = PendingMessage(messages[0], owner, None, outbox, unique=unique)
-        if isinstance(session, AsyncSession | async_scoped_session):
-            pending.append(item)
-            note_put(owner.session, messages)
-            unclaimed = _Unclaimed(messages)
+    def _queue(self, session: AnySession, items: list[PendingMessage]) -> QueuedMessages:
+        """Queue the items; a sync session encodes and claims now, an async one at the `await`."""
+        inner = sync_session(session)
+        pending, owner = self._open(inner)
+        pending.add(items, owner)
+        messages = tuple([item.message for item in items])
+        if items[0].unique is None and items[0].encode is None:
+            result = QueuedMessages(messages)
+        elif isinstance(session, AsyncSession | async_scoped_session):
+            result = deferred.Unencoded() if items[0].encode else deferred.Unclaimed(messages)
             awaited = session if isinstance(session, AsyncSession) else session()
-            unclaimed.claim = partial(awaited.run_sync, self._claim_queued, pending, item, unique)
-            return unclaimed
-        self._claim(sync_session(session), item, unique)
-        if item.is_duplicate:
-            return QueuedMessages()
-        pending.append(item)
-        note_put(owner.session, messages)
-        return QueuedMessages(messages)
+            result.finish = partial(awaited.run_sync, self._finish, pending, items)
+        else:
+            messages = result = QueuedMessages(self._finish(inner, pending, items))
+        if messages:
+            note_put(inner, messages)
+        return result
 
-    def _queue_unencoded(
-        self, session: AnySession, events: Sequence[object], options: PutOptions, outbox: SyncOutbox
-    ) -> QueuedMessages:
-        """Queue events with a blocking codec, and encode them now if the session is synchronous."""
-        from postroom.outbox import deferred  # noqa: PLC0415 - only for such codecs
-
-        pending, owner = self._open(sync_session(session))
-        with ids_for(session):
-            items = deferred.deferred_items(outbox, events, options, owner)
-        for item in items:
-            pending.append(item)
-        note_put(owner.session, (item.message for item in items))
-
-        def finish(inner: Session) -> tuple[Message, ...]:
-            deferred.finish_or_drop(pending, items)
-            unique = items[0].unique
-            if unique is not None and not self._claim_queued(inner, pending, items[0], unique):
-                return ()
-            return tuple(item.message for item in items)
-
-        if not isinstance(session, AsyncSession | async_scoped_session):
-            return QueuedMessages(finish(sync_session(session)))
-        unencoded = deferred.UnencodedMessages()
-        awaited = session if isinstance(session, AsyncSession) else session()
-        unencoded.finish = partial(awaited.run_sync, finish)
-        return unencoded
+    def _finish(
+        self, session: Session, pending: PendingMessages, items: list[PendingMessage]
+    ) -> tuple[Message, ...]:
+        """Encode and claim, unless the commit has done so; return `()` for a duplicate."""
+        item = items[0]
+        try:
+            deferred.finish_encoding(items)
+            if (unique := _unclaimed(item)) and item.written_in is None and item in pending:
+                self._claim(session, item, unique)
+        except BaseException:
+            pending.remove(items)  # a put that raises has put nothing
+            raise
+        return () if item.is_duplicate else tuple(item.message for item in items)
 
     def _claim(self, session: Session, item: PendingMessage, unique: Unique) -> None:
-        outbox = item.outbox or self._outbox
+        item.written_in = current(session)  # a listener of the flush must not write it
         # A put on a connection follows the flush too, so both take their locks in the same order.
         autoflush(session)
-        connection = self._connection(session)
+        joined = self._join(session)
         if unique.until_start:
             # Its row is its claim. Writing it early is safe: it takes its place when it is due.
-            with keeping_chain_headers():
-                item.is_duplicate = not outbox.put(connection, item.message, **options_of(unique))
-        else:
-            item.is_duplicate = not claim_for(outbox, connection, item.message, unique)
-        if item.is_duplicate or unique.until_start:
-            item.written_in = current(session)
-        else:
+            is_new = at_once(item.writer.write(joined, EncodedPut((item.message,), unique)))
+        elif is_new := at_once(item.writer.claim(joined, item.message, unique)):
             item.written_in, item.claimed_in = None, current(session)
-
-    def _claim_queued(
-        self, session: Session, pending: PendingMessages, item: PendingMessage, unique: Unique
-    ) -> bool:
-        """Take the claim, unless the message has one or has ended; return False for a duplicate."""
-        if item in pending and item.written_in is None and item.claimed_in is None:
-            item.written_in = current(session)  # a listener of the flush must not write it
-            try:
-                self._claim(session, item, unique)
-            except BaseException:
-                pending.remove(item)  # a put that raises has put nothing
-                raise
-        return not item.is_duplicate
+        item.is_duplicate = not is_new
 
     # Session events
 
@@ -316,7 +281,7 @@ class SessionOutbox:
         pending = self._pending(session)
         check_outer_commit(transaction, connection, lambda: self._has_unwritten(pending))
         try:
-            require_transaction(connection, self._driver)
+            require_transaction(connection, self._writer.driver)
         except PutRefused as refusal:
             # Checked late: after a write bind lookup, a router may send all reads to the primary.
             if not self._is_ours(session, connection):
@@ -424,28 +389,13 @@ class SessionOutbox:
                     if other_block:
                         warn_once(type(instance).__name__, _UNKNOWN_BLOCK, "commit in the block")
                     with only_common_headers(other_block) if other_block else nullcontext():
-                        self._queue_recorded(pending, events, owner, instance)
+                        # Queued before a blocking codec runs, so that its outage loses none.
+                        pending.add(self._encode(PutCall(events, {}, None)), owner, instance)
 
     def _collect_now(self, session: Session) -> None:
         if self._collectors and (owner := current(session)) is not None:
             session.flush()
             self._pull(session, self._pending(session), owner)
-
-    def _queue_recorded(
-        self,
-        pending: PendingMessages,
-        events: Sequence[object],
-        owner: SessionTransaction,
-        instance: object,
-    ) -> None:
-        if not may_block(events, {}):
-            pending.add(self._outbox.prepare(*events), owner, instance)
-            return
-        from postroom.outbox import deferred  # noqa: PLC0415 - only for such codecs
-
-        # Queued before they are encoded, so that a registry's outage cannot lose them.
-        for item in deferred.deferred_items(self._outbox, events, {}, owner, instance):
-            pending.append(item)
 
     def _write(self, session: Session, pending: PendingMessages) -> None:
         """Write the queued messages, after the session's flushed changes."""
@@ -458,27 +408,23 @@ class SessionOutbox:
     def _insert(self, session: Session, pending: PendingMessages) -> None:
         if pending.inserting or not pending.unwritten():
             return
-        connection = self._connection(session)
+        joined = self._join(session)
         pending.inserting = True
         try:
             while unwritten := pending.unwritten():
-                if any(item.encode for item in unwritten):
-                    from postroom.outbox.deferred import finish_encoding  # noqa: PLC0415 - rare
-
-                    finish_encoding(unwritten)
-                for outbox, items in groupby(unwritten, lambda item: item.outbox or self._outbox):
-                    for part in _chunks(list(items), self._limits):
-                        messages = [item.message for item in part]
-                        options = options_of(_unclaimed(part[0]))
-                        with keeping_chain_headers():
-                            written = outbox.put(connection, *messages, **options)
-                        for item in part:
-                            item.is_duplicate = not written
-                            item.written_in = current(session)
+                deferred.finish_encoding(unwritten)
+                for part in _statements(unwritten):
+                    put = EncodedPut(tuple([item.message for item in part]), _unclaimed(part[0]))
+                    if len(part) > 1:
+                        require_distinct_ids(put.messages)
+                    is_new = at_once(part[0].writer.write(joined, put))
+                    for item in part:
+                        item.is_duplicate = not is_new
+                        item.written_in = current(session)
         finally:
             pending.inserting = False
 
-    def _connection(self, session: Session) -> Connection:
+    def _join(self, session: Session) -> JoinedTransaction:
         try:
             connection = join(session, self._bind_arguments)
         except UnboundExecutionError as error:
@@ -486,7 +432,8 @@ class SessionOutbox:
         if session.twophase and connection.dialect.name == "postgresql":
             # A transaction that sent NOTIFY cannot be prepared; the relay's next poll finds it.
             connection.exec_driver_sql("set local postroom.quiet = 'on'")
-        return connection
+        require_transaction(connection, self._writer.driver)
+        return join_transaction(connection)
 
     def _is_ours(self, session: Session, connection: Connection) -> bool:
         """Return whether this connection is to the outbox's engine; a session may have several."""
@@ -498,16 +445,6 @@ class SessionOutbox:
 
     def _pulls_of(self, instance: object) -> list[Callable[[Any], Iterable[object]]]:
         return [pull for cls, pull in self._collectors if isinstance(instance, cls)]
-
-
-class _Unclaimed(UnclaimedMessages):
-    """A unique put into an async session; without an `await`, the commit takes its claim."""
-
-    claim: Callable[[], Awaitable[bool]]
-
-    def __await__(self) -> Generator[Any, None, tuple[Message, ...]]:
-        is_new = yield from self.claim().__await__()
-        return tuple(self) if is_new else ()
 
 
 class _Port:
@@ -533,18 +470,21 @@ def _unclaimed(item: PendingMessage) -> Unique | None:
     return item.unique if item.claimed_in is None else None
 
 
-def _chunks(item: Sequence[PendingMessage], limits: Limits) -> Iterator[list[PendingMessage]]:
-    """Split a transaction's messages into calls that stay within the limits.
+def _statements(items: Sequence[PendingMessage]) -> Iterator[list[PendingMessage]]:
+    """Split a transaction's messages into inserts that stay within the limits of one put.
 
-    A message that still needs its claim has a call of its own.
+    A message that still needs its claim has an insert of its own.
     """
     part: list[PendingMessage] = []
     size = 0
-    for one in item:
-        size += len(one.message.payload)
-        is_full = size > limits.max_batch_bytes or len(part) == limits.max_batch
-        if part and (is_full or _unclaimed(one) or _unclaimed(part[0])):
+    for item in items:
+        limits = item.writer.encoder.limits
+        size += len(item.message.payload)
+        is_full = size > limits.max_batch_bytes or len(part) >= limits.max_batch
+        if part and (
+            is_full or item.writer is not part[0].writer or _unclaimed(item) or _unclaimed(part[0])
+        ):
             yield part
-            part, size = [], len(one.message.payload)
-        part.append(one)
+            part, size = [], len(item.message.payload)
+        part.append(item)
     yield part

@@ -25,7 +25,7 @@ from postroom.consumer import AsyncCallContext, AsyncContext, CallContext, Consu
 from postroom.consumer.task_rules import MODULE, POSITIONAL, UNSET
 from postroom.errors import SettingsError
 from postroom.message import Message
-from postroom.outbox import QueuedMessages
+from postroom.outbox.put import QueuedMessages
 from postroom.policies.schedule import Missed, Schedule
 from postroom.tasks.options import DeferOptions, TaskOptions, put_options_of, refuse_unknown
 

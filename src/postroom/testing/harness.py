@@ -65,9 +65,9 @@ class _Puts:
         starts = self.debounce_starts[debounce_name(message.id, message.headers)]
         return self._salt + starts.to_bytes(8)
 
-    def encoded(self, events: tuple[object, ...], messages: tuple[Message, ...]) -> None:
+    def encoded(self, events: Sequence[object], messages: tuple[Message, ...]) -> None:
         for event, message in zip(events, messages, strict=True) if self.recording else ():
-            if message.id not in self.events:  # a session passes the message again at its commit
+            if message.id not in self.events:  # a prepared message is passed again by its put
                 self.events[message.id] = snapshot(event)
 
     def received(self, message: Message) -> None:
@@ -78,6 +78,7 @@ class _Puts:
         if not self.recording:
             return []
         for row in rows:
+            self.events.setdefault(row.message.id, row.message)  # queued before the harness began
             self.routes.setdefault(row.message.id, set()).add(row.route)
         return list({row.message.id: Addressed(_ROUTE, row.message) for row in rows}.values())
 

@@ -170,12 +170,7 @@ def note_write(connection: object, messages: Iterable[Message]) -> None:
     target = sync_target(connection)
     if isinstance(target, Connection):
         target = getattr(target, _SESSION)() if hasattr(target, _SESSION) else target
-    if not isinstance(target, Session) or not hasattr(target, _COMMIT):
-        return
-    # A session writes what `note_put` has seen.
-    if not any(
-        _module(frame) == "postroom.outbox.sessions" for frame in takewhile(_is_ours, _stack())
-    ):
+    if isinstance(target, Session) and hasattr(target, _COMMIT):
         _add(target, messages)
 
 

@@ -16,30 +16,25 @@ SET_ASIDE = "postroom.set_aside"
 """The key in `Session.info` of a `SetAside`."""
 
 
-@dataclass(slots=True)
+@dataclass(slots=True, eq=False)
 class PendingMessage:
     """A message that is written at the commit."""
 
     message: Message
-    owner: SessionTransaction
+    writer: Any
+    """The `RowWriter` of the outbox that has encoded it; outboxes may share a session's queue."""
+    unique: Unique | None = None
+    encode: Callable[[], Message] | None = None
+    """Set while a blocking codec has not run yet, and `message` is only a placeholder."""
+    owner: SessionTransaction | None = None
     """The transaction or savepoint whose rollback drops the message."""
-    source: object | None
+    source: object | None = None
     """The object that recorded the event; None if it was passed to `put`."""
-    outbox: Any = None
-    """The outbox with its routes, unless it is that of the session."""
     written_in: SessionTransaction | None = None
     """The transaction or savepoint that has its row, or in which it was a duplicate."""
-    unique: Unique | None = None
     claimed_in: SessionTransaction | None = None
     """The transaction or savepoint that has its claim; if None, writing it takes the claim."""
     is_duplicate: bool = False
-    encode: Callable[[], Message] | None = None
-    """Set while a blocking codec has not run yet, and `message` is only a placeholder."""
-
-
-class _Stashed(NamedTuple):
-    message: Message
-    encode: Callable[[], Message] | None
 
 
 class PendingMessages:
@@ -71,26 +66,21 @@ class PendingMessages:
     # Messages
 
     def add(
-        self,
-        messages: Iterable[Message],
-        owner: SessionTransaction,
-        source: object | None = None,
-        outbox: Any = None,
+        self, items: Iterable[PendingMessage], owner: SessionTransaction, source: object = None
     ) -> None:
         """Queue messages for the commit, after the earlier ones."""
-        self._items.extend(PendingMessage(message, owner, source, outbox) for message in messages)
+        for item in items:
+            item.owner, item.source = owner, source
+            self._items.append(item)
 
-    def append(self, item: PendingMessage) -> None:
-        """Queue one message for the commit, after the earlier ones."""
-        self._items.append(item)
-
-    def remove(self, item: PendingMessage) -> None:
-        """Drop one message."""
-        self._items = [queued for queued in self._items if queued is not item]
+    def remove(self, items: Iterable[PendingMessage]) -> None:
+        """Drop these messages."""
+        dropped = set(items)
+        self._items = [item for item in self._items if item not in dropped]
 
     def __contains__(self, item: PendingMessage) -> bool:
         """Return whether neither a rollback nor the commit has ended the message's wait."""
-        return any(queued is item for queued in reversed(self._items))
+        return item in reversed(self._items)
 
     def unwritten(self) -> list[PendingMessage]:
         """Return the unwritten messages, in order."""
@@ -135,7 +125,8 @@ class PendingMessages:
         """
         for item in self._undone:
             if item.source is not None and (state := _state(item.source)).transient:
-                _stash(state).setdefault(self._key, []).append(_Stashed(item.message, item.encode))
+                stashed = PendingMessage(item.message, item.writer, encode=item.encode)
+                _stash(state).setdefault(self._key, []).append(stashed)
         self._undone.clear()
 
     def clear(self) -> None:
@@ -156,8 +147,7 @@ class PendingMessages:
             self._blocks[state] = block
         if ended := ended_blocks.get():
             self._ended_before[state] = ended
-        for item in _stash(state).pop(self._key, ()):
-            self.append(PendingMessage(item.message, owner, instance, encode=item.encode))
+        self.add(_stash(state).pop(self._key, ()), owner, instance)
 
     def other_block_of(self, instance: object) -> Block | None:
         """Return other headers under which it may have recorded its events; None if none differ.
@@ -220,7 +210,7 @@ def _state(instance: object) -> InstanceState[Any]:
     return state
 
 
-def _stash(state: InstanceState[Any]) -> dict[Hashable, list[_Stashed]]:
+def _stash(state: InstanceState[Any]) -> dict[Hashable, list[PendingMessage]]:
     """Return the messages stored on an object while it is not in a session."""
-    stash: dict[Hashable, list[_Stashed]] = state.info.setdefault("postroom", {})
+    stash: dict[Hashable, list[PendingMessage]] = state.info.setdefault("postroom", {})
     return stash

@@ -50,7 +50,7 @@ from postroom.consumer.transactions.threads import ThreadJob, ThreadPool, Timeou
 from postroom.errors import StoreError, StoreUnavailable
 from postroom.message import Message
 from postroom.message.chain import caused_by, clear_chain_block
-from postroom.outbox import PreparedPut
+from postroom.outbox.put import EncodedPut
 from postroom.policies.retry import RetryAfter
 from postroom.process.frames import clear_locals
 from postroom.process.handler_work import WorkingThread, work_of
@@ -74,7 +74,7 @@ _THREAD_FIX = (
 )
 CallTask = asyncio.Future[BaseException | None]
 """A handler's task or thread; its result is what the handler raised."""
-Puts = Sequence[PreparedPut]
+Puts = Sequence[EncodedPut]
 _Call = Callable[[], Awaitable[object]]
 
 
@@ -98,7 +98,7 @@ class Calls:
         self._deduplicator = parts.deduplicator
         self._emit = parts.observers.emit
         self._middleware = parts.middleware
-        self._outbox = parts.database.executor.sync_outbox
+        self._encoder = parts.database.executor.sync_outbox._writer.encoder  # noqa: SLF001
         self._sessions = call_sessions_of(options.begin) or options.handlers.app_sessions
         self._sync_scope: CallScope | None = None
         self._slot_count = slots = slot_count(options)
@@ -326,7 +326,7 @@ class Calls:
         note = partial(self._note, asyncio.get_running_loop(), message)
         scope = attempt.scope = ContextScope(partial(follow_up_ids, options))
         run_sync = partial(self._run_sync, scope.await_check)
-        state = scope.block = CallState(self._outbox, note, run_sync)
+        state = scope.block = CallState(self._encoder, note, run_sync)
         context = (AsyncCallContext if awaited else CallContext)(
             consumer=options.name,
             message=private_copy(message),

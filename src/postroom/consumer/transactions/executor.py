@@ -27,7 +27,6 @@ from typing import Any, cast
 
 from postroom._internal.logs import get_logger
 from postroom._internal.sensitive_errors import hide_text
-from postroom.codecs.unique import options_of
 from postroom.connections.at_once import Awaited
 from postroom.connections.await_check import HookAwaitCheck, is_sqlalchemy, running_task_or_thread
 from postroom.connections.detect import raises_commit_errors
@@ -66,9 +65,10 @@ from postroom.consumer.transactions.threads import ThreadBlock, ThreadJob, Threa
 from postroom.errors import HandlerTimeout, SettingsError
 from postroom.events.observers import Observers
 from postroom.message import Message
-from postroom.message.chain import clear_chain_block, handles_sensitive, keeping_chain_headers
+from postroom.message.chain import clear_chain_block, handles_sensitive
 from postroom.message.derived_ids import connections_in_use, without_cause
-from postroom.outbox import Outbox, PreparedPut, SyncOutbox
+from postroom.outbox import Outbox, SyncOutbox
+from postroom.outbox.put import EncodedPut
 from postroom.process.handler_work import WorkingThread, work_of
 from postroom.store.statement import Statement
 from postroom.tracing import NO_SPAN, ProcessSpan
@@ -416,14 +416,9 @@ class Transaction:
                     hide_text(error)
                 _log.error("an after_commit listener failed", exc_info=redact_error(error))
 
-    async def put(self, prepared: PreparedPut) -> None:
+    async def put(self, prepared: EncodedPut) -> None:
         """Write prepared messages to the outbox."""
-        options = options_of(prepared.unique)
-        with keeping_chain_headers():
-            if isinstance(self._outbox, ScopedOutbox):
-                await self._outbox.put(self.connection, *prepared.messages, **options)
-            else:
-                self._outbox.put(self.connection, *prepared.messages, **options)
+        await self._outbox._write(self.connection, prepared)  # noqa: SLF001
 
     async def collect_events(self) -> None:
         """Put the events that a session's objects have recorded so far, with the current cause."""

@@ -32,7 +32,7 @@ from postroom.integrations.django.outbox import get_postroom, open_blocks
 from postroom.integrations.django.tables import delete_entry, end_debounce, outbox_entries
 from postroom.integrations.django.task_consumers import backend_consumers
 from postroom.message import Entry, Message, message_type
-from postroom.outbox import put_count
+from postroom.outbox.writer import put_count
 from postroom.policies.route import DEFAULT_BROKER, Routes
 from postroom.store import inbox_route
 from postroom.tasks.task import BaseTask

@@ -91,7 +91,7 @@ def _in_fixture() -> bool:
 
 def _is_bookkeeping() -> bool:
     """Return whether Postroom runs one of its own statements, other than a put."""
-    return not called_from("postroom.outbox", "postroom.outbox.sessions") and any(
+    return not called_from("postroom.outbox") and any(
         isinstance(frame.f_locals.get("statement"), Statement)
         for module, frame in frames()
         if module.startswith("postroom.connections.")
