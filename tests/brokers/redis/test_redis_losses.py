@@ -206,8 +206,13 @@ async def test_without_its_group_a_consumer_is_told_what_to_do(
 
 
 async def test_a_lost_connection_is_told_and_what_was_out_comes_again_at_once(
-    client: Client, serve: Serve
+    client: Client, serve: Serve, monkeypatch: pytest.MonkeyPatch
 ) -> None:
+    async def is_reading() -> bool:
+        return b"blocked_clients:1" in await ask(server.url, "INFO", "clients")
+
+    # A connection that breaks between two reads loses no reply, and is replaced silently.
+    monkeypatch.setattr("postroom.brokers.redis.subscription._BLOCK", 60)
     server = serve()
     with Proxy("127.0.0.1", server.port) as proxy:
         url = f"redis://127.0.0.1:{proxy.port}"
@@ -215,6 +220,7 @@ async def test_a_lost_connection_is_told_and_what_was_out_comes_again_at_once(
         async with billing(broker) as box:
             assert await outcome(broker, message("a"), message("b")) == [None] * 2
             await receive(box)
+            await until(is_reading)
             proxy.reset()
 
             with pytest.raises(BrokerUnavailable, match="connection lost"):
