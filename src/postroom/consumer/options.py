@@ -82,114 +82,173 @@ class ConsumerOptions:
     """A consumer's name, options and handlers, which do not change while it runs."""
 
     name: str = field(kw_only=False)
-    """Part of the inbox key, and the consumer group on the broker; see `postroom move`."""
+    """Identifies the consumer's inbox rows, and names its group on the broker. Under another name,
+    the consumer would not recognize the messages that it has handled, so rename it only with
+    `postroom move`."""
     begin: Begin
-    """Returns a context manager that yields a connection or session in an open transaction, commits
-    on exit and rolls back on an error: `engine.begin`, `sessionmaker.begin`, their async forms, or
-    `sqlite3_transactions(path)`."""
+    """Opens the transaction in which a handler's writes commit together with the inbox row. It
+    returns a context manager that yields a connection or session, commits on exit and rolls back on
+    an error. `app.consumer` supplies it; set it for another client, such as `engine.begin`,
+    `sessionmaker.begin` or `sqlite3_transactions(path)`."""
     store: Store
-    """The store that holds the inbox; it must be the database that `begin` opens."""
+    """The store that holds the inbox. It must be the database that `begin` opens, because one
+    transaction writes to both. `app.consumer` supplies it; set it together with `begin`."""
     broker: str | None = DEFAULT_BROKER
-    """The name in the settings of the broker to consume from. None for a consumer that receives
-    only through the database, from routes that name it in `Route.consumers`."""
+    """Which broker of the settings to consume from. Set it if the application has several brokers.
+    With None, the consumer needs no broker, and receives only from the routes that name it in
+    `Route.consumers`."""
     source: Source = field(default_factory=Source)
-    """The existing queue, topics, stream or group to read; by default Postroom's own."""
+    """The queue, topics, stream or group to read. By default Postroom creates its own. Set it to
+    take over from an existing consumer, or to read what another team's producer sends."""
     mode: Mode = "direct"
-    """With `direct`, a message is handled on arrival; if it fails, it is stored in the inbox and
-    retried from there, with the later messages of its key behind it. `store-first` stores every
-    message immediately and handles them in arrival order. With `broker`, the broker redelivers
-    failed messages and keeps the dead letters."""
+    """Where a message waits until it is handled.
+
+    `direct` handles a message on arrival, and stores it in the inbox only if it fails, which needs
+    the fewest writes. `store-first` stores every message first: choose it to drain the broker
+    quickly, or to reprocess messages. With `broker`, the broker retries and keeps the dead letters:
+    choose it if the consumer may not write to the outbox tables, or if others manage its dead
+    letters.
+    """
     routes: Routes | None = None
-    """Select the topics to subscribe to, and route the messages that handlers put; by default the
-    routes of the `Postroom` that runs it."""
+    """Select the topics to subscribe to, and route the messages that handlers put. By default they
+    are the routes of the `Postroom` that runs the consumer; set them only for a standalone
+    consumer."""
     limits: Limits | None = None
-    """Apply to the messages that handlers put and to decompressed payloads; by default the limits
-    of the `Postroom` that runs it."""
+    """Bound the messages that handlers put, and decompressed payloads, so that one message cannot
+    exhaust a worker's memory. By default they are the limits of the `Postroom` that runs the
+    consumer; raise them here if only this consumer has large messages."""
     timeout: timedelta | None = None
-    """A handler that runs longer is rolled back and fails with `HandlerTimeout`."""
+    """How long a handler may run before it is rolled back and fails with `HandlerTimeout`. Without
+    a timeout, a hung handler blocks its key and keeps its locks indefinitely. Set it well above the
+    slowest correct run."""
     time_limit: timedelta | None = None
     """Like `timeout`, but a handler that then continues, as a plain function can, is ended by
-    replacing its process."""
+    replacing its process. That interrupts the process's other handlers too, so set it only if a
+    handler can hang where nothing cancels it, as in a C library."""
     ids: Ids = own
-    """Returns the id to deduplicate on; see `postroom.ids`. The default is the message's own id,
-    and a message without one is dead-lettered."""
+    """Returns the id by which the inbox recognizes a duplicate; see `postroom.ids`. The default is
+    the message's own id, and a message without one becomes a dead letter. Set it for a producer
+    that has the id elsewhere, as in `ids.body("eventId")`."""
     type_from: Rule | None = None
-    """Returns a delivery's type, which selects its handler; by default the message's own."""
+    """Returns a delivery's type, which selects its handler. Set it for a producer that has the type
+    in a header or the body; Postroom's own messages need no rule."""
     key_from: Rule | None = None
-    """Returns a delivery's ordering key; by default the message's own, or else the field that the
-    handler's class declares."""
+    """Returns a delivery's ordering key; messages with the same key are handled in sequence. The
+    default is the message's own key, or else the field that the handler's class declares. Set it
+    for a producer that has the key elsewhere."""
     version_from: Rule | None = None
-    """Returns a delivery's version, for `versions`; the defaults are those of `key_from`."""
+    """Returns a delivery's version, which only `versions` reads. Its defaults, and the reason to
+    set it, are those of `key_from`."""
     retry: RetryPolicy = DEFAULT_RETRY
     """The number of attempts for a failing message, and the backoff between them. By default they
-    last about twelve hours; in `broker` mode and for a periodic task's ticks, eight minutes."""
+    last about twelve hours, so that a message survives a fault overnight; in `broker` mode and for
+    a periodic task's ticks, eight minutes. Shorten it if a late effect is useless, or if you want
+    dead letters sooner."""
     errors: Mapping[type[BaseException], Action] = field(default_factory=dict)
-    """The action to take for each class of exception that a handler raises."""
+    """The action for each class of exception that a handler raises; the nearest base class applies.
+    By default every error is retried. Map errors that no retry can cure to "dead" or "ignore", and
+    the outage of a service that every message needs to "pause"."""
     on_dead: Literal["continue", "park"] = "park"
-    """Whether a dead message blocks its key until an operator acts, or the key continues. No key is
-    blocked with `ordered=False`, or by a dead letter in the broker."""
+    """What a dead letter does to the later messages of its key. With `park`, they wait for an
+    operator, so that no payment is handled before its order. Choose `continue` if a missing message
+    is better than a blocked key. No key is blocked with `ordered=False`, or by a dead letter in the
+    broker."""
     ordered: bool = True
-    """With False, the messages of a key may be handled out of order, and several processes read at
-    once wherever the broker allows it."""
+    """Whether the messages of a key are handled in order. On some brokers, order allows only one
+    reading process. Set it to False if the handlers do not depend on order: several processes then
+    read at once, and a dead letter blocks no key."""
     on_failover: Literal["check", "continue", "pause"] = "check"
-    """What a change of its database's server does. A pause lets messages whose effects were lost be
-    repaired before later ones of their keys are handled. With `check`, a consumer with a broker
-    pauses unless its workers find their last messages on the new server; `pause` always pauses."""
+    """What the consumer does when another server takes over its database. The new server may lack
+    the last commits, and a pause lets you repair those messages before later ones of their keys are
+    handled.
+
+    With `check`, a consumer with a broker pauses unless its workers find their last messages on the
+    new server. Choose `pause` to inspect every failover, and `continue` if replication is
+    synchronous or a pause costs more than a message out of order.
+    """
     versions: IgnoreStale | ParkGaps | None = None
-    """How message versions are checked; by default they are not. With `IgnoreStale`, a version must
-    be higher than its key's last one, and with `ParkGaps` it must be the next one."""
+    """Checks each message's version against the last one of its key, for messages that may arrive
+    out of order. Use `IgnoreStale()` if each message carries the whole state: an older version is
+    skipped. Use `ParkGaps()` if messages build on each other: a message waits for the version
+    before it."""
     concurrency: int | None = None
-    """The maximum number of handlers that run at once in one process. Set it if handlers lock the
-    shared rows that they read and then change. By default, handlers with a transaction run one at
-    a time, as do the keyless messages of a `source`, and up to eight other calls run at once."""
+    """The maximum number of handlers that run at once in one process. By default, handlers with a
+    transaction run one at a time, so that a handler that reads a row and then saves it loses no
+    update. So do the keyless messages of a `source`; up to eight other calls run at once.
+
+    Raise it if handlers mostly wait. They must then lock the shared rows that they read and change,
+    and the engine's pool needs as many connections.
+    """
     batch: int = 1
-    """The maximum number of messages per transaction. A batch takes the messages that have arrived
-    and never waits for more. Its handlers share the state of that transaction, such as a
-    `set local`, so set such a value for every message."""
+    """The maximum number of messages per transaction. Raise it if handlers are quick and commits
+    limit the rate. A batch takes the messages that have arrived, and never waits for more. Its
+    handlers share the state of their transaction, such as a `set local`, so set such a value for
+    every message."""
     prefetch: int | None = None
-    """The number of messages fetched ahead; by default 16, or eight for each of `concurrency`
-    handlers, or two batches."""
+    """The number of messages fetched ahead, which saves waiting for the broker; by default 16, or
+    eight for each of `concurrency` handlers, or two batches. Raise it for a distant broker. Lower
+    it for slow handlers or large messages, because no other process can take a fetched message."""
     starts: int = 3
-    """After the process has died this many times while handling a message, the message is
-    dead-lettered without another run."""
+    """How often a process may die while it handles a message, before the message becomes a dead
+    letter. The limit keeps one message, as by using all memory, from killing every worker in turn.
+    Raise it if your platform often kills processes without a SIGTERM."""
     probe: Backoff = field(
         default_factory=lambda: Backoff(
             initial=timedelta(milliseconds=200), factor=1.5, maximum=timedelta(seconds=10)
         )
     )
-    """The backoff for an unreachable broker or database."""
+    """The backoff between tries while the broker or the database is unreachable; these tries count
+    as no attempts. Lower its `maximum` to resume sooner after an outage, or raise it if many
+    workers would overload a recovering server."""
     keep_handled: bool = False
-    """Keep stored messages after they are handled, until pruned, so that they can be replayed."""
+    """Keep stored messages after they are handled, until they are pruned. Set it together with
+    `mode="store-first"` to reprocess messages after a faulty handler, or to rebuild a table. It
+    costs the storage of their payloads."""
     retention: timedelta | None = None
-    """How long every prune of its database keeps its inbox ids at least; by default
-    `retention.inbox` of the `Postroom` that runs it."""
+    """How long every prune keeps the consumer's inbox ids at least; a duplicate is recognized only
+    while its id is kept. The default is `retention.inbox` of the `Postroom` that runs the consumer.
+    Raise it if this consumer's producer or broker can repeat a message after a longer time."""
     lease: timedelta = timedelta(seconds=15)
-    """The time without a heartbeat after which other processes take over the stored messages."""
+    """The time without a heartbeat after which other processes take over the stored messages.
+    Shorten it to recover sooner from a killed worker. Lengthen it if a healthy worker can freeze
+    for that long, as when a handler blocks the event loop."""
     poll: timedelta = timedelta(seconds=1)
-    """The longest interval between polls for stored messages; a wake-up triggers one earlier."""
+    """The longest interval between searches for stored messages; a wake-up triggers one earlier.
+    Shorten it if your database gives no wake-ups and tasks start too late, and lengthen it to save
+    queries."""
     idle_poll: timedelta | None = None
-    """Replaces `poll` on a shared pool; by default `relay.idle_poll` of the settings."""
+    """Replaces `poll` for outboxes that share a connection pool, where many idle tenants would
+    otherwise keep the pool busy. The default is `relay.idle_poll` of the settings; set it for a
+    consumer that needs another delay than the rest."""
     observers: Sequence[Observer] = ()
-    """Functions that receive the consumer's events."""
+    """Functions that receive the consumer's events, such as `DeadLettered`. Add one for alerts or
+    metrics of your own. They run on the event loop, so they must not block."""
     clock: Clock = field(default_factory=SystemClock)
+    """The source of time. Replace it only in a test, to skip delays."""
     tenant: str | None = None
-    """Set by `TenantConsumer`: the outbox whose own topics and queue it consumes."""
+    """The outbox whose own topics and queue the consumer reads. Leave it to `TenantConsumer`."""
     handlers: Handlers = field(default_factory=Handlers)
-    """Filled by `on` and `on_batch`; pass another consumer's to share its handlers."""
+    """Filled by `on` and `on_batch`. Pass another consumer's to run the same handlers with other
+    options."""
     confirm_commits: bool | None = None
     """Whether each commit is looked up in the database, for a `begin` that may catch errors. By
     default it is, unless `begin` comes from SQLAlchemy, Django, a database client or Postroom."""
     rate_limit: RateLimit | str | None = None
-    """How many handlers all its processes together may start, such as `"50/s"`. The limit is a
-    token bucket in the consumer's database. Expired, stale and duplicate messages do not count, nor
-    do the failure hooks of expired tasks. It does not apply to `step` or the test helpers."""
+    """How many handlers all its processes together may start, such as `"50/s"`. Set it if the
+    handlers call a service with a quota. The limit is a token bucket in the consumer's database.
+    Expired, stale and duplicate messages do not count, nor do the failure hooks of expired tasks.
+    It does not apply to `step` or the test helpers."""
     derive_ids: bool | None = None
     """Derive the ids of the messages that a handler puts from the handled message, so that their
     receivers drop them if the handler runs again after a failover or restore. By default, the puts
-    that commit with the inbox row get such ids; with True, all others do too."""
+    that commit with the inbox row get such ids. Set it to True if handlers also send webhooks,
+    Celery tasks or Django tasks, or have `inbox=False`. Set it to False only if receivers need ids
+    that contain a time."""
     savepoint_commits: bool = False
-    """Start every run of a handler with a savepoint. A handler's `commit()` and `rollback()` end
-    only a savepoint in any case; with this option, no run is repeated after its first rollback."""
+    """Start every run of a handler with a savepoint, at the cost of a statement. A handler's
+    `commit()` and `rollback()` end only a savepoint in any case, but a handler that lacks one at
+    its first rollback is run again. Set it if that second run would repeat an effect outside the
+    database."""
 
     def __post_init__(self) -> None:
         """Reject invalid options and combinations."""
