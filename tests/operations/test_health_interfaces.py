@@ -11,7 +11,7 @@ import pytest
 from prometheus_client import CollectorRegistry
 
 from postroom import Message, Postroom, Settings
-from postroom.observe import stalls
+from postroom.observe import worker_reports
 from postroom.operations import Monitor
 from postroom.outbox import SyncOutbox
 from postroom.store import Kept
@@ -89,7 +89,9 @@ class Site(System):
         await self.stack.enter_async_context(worker.running_consumer(self.consumer()))
 
         async def is_reported():
-            return any((await stalls.read_stalls(self.billing.store, ["billing"]))["billing"])
+            return any(
+                (await worker_reports.read_stalls(self.billing.store, ["billing"]))["billing"]
+            )
 
         await until(is_reported)
 

@@ -23,8 +23,8 @@ from postroom.consumer.receiving.held import HeldDeliveries
 from postroom.consumer.receiving.identifier import Identifier
 from postroom.consumer.receiving.identity import identity_error
 from postroom.consumer.receiving.ordering import KeyScheduler
+from postroom.consumer.receiving.prefetch import PrefetchWindow
 from postroom.consumer.receiving.pruned_ids import PrunedIds
-from postroom.consumer.receiving.stalls import StallMonitor
 from postroom.errors import (
     BrokerUnavailable,
     CodecUnavailable,
@@ -63,7 +63,7 @@ class Subscription:
         self._state = acks.subscription
         self._observers = acks.observers
         self._held = HeldDeliveries(parts, acks)
-        self._stalls = StallMonitor(parts, acks, self._held)
+        self._window = PrefetchWindow(parts, acks, self._held)
         self._catch_up = catch_up
         self._operator_pause = parts.database.pause
         self._pruned_ids = PrunedIds(parts.options, parts.database.pause)
@@ -165,7 +165,7 @@ class Subscription:
             await self._wait_for_resume(broker)
         await self._operator_pause.until_repaired()
         self._pruned_ids.expire()
-        prefetch = self._stalls.prefetch
+        prefetch = self._window.prefetch
         subscription = broker.subscribe(
             self._options.topics, group=self._options.group, prefetch=prefetch
         )
@@ -349,7 +349,7 @@ class Subscription:
     async def _watch(self, worker: _Worker) -> None:
         if isinstance(worker, KeyScheduler):
             with suppress(Exception), self._state.ending_on_error():  # `run` raises it
-                await self._stalls.watch(worker)
+                await self._window.watch(worker)
 
     async def _keep_bound(self, checks: SubscriptionChecks) -> None:
         with suppress(Exception), self._state.ending_on_error():  # `run` raises it

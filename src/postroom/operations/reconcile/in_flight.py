@@ -10,7 +10,7 @@ from postroom._internal.clock import to_micros
 from postroom.broker import ALL_TOPICS, Broker, HasBacklog, HasDeadLetters, QueueStatus
 from postroom.consumer import Consumer
 from postroom.errors import ListingUnavailable
-from postroom.observe.stalls import WATCH, read_stalls
+from postroom.observe.worker_reports import WATCH, read_stalls
 from postroom.operations.groups import queue_size
 from postroom.operations.reconcile.candidates import Candidates
 from postroom.store import Store, inbox_route, pauses_by_route

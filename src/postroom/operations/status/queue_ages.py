@@ -17,7 +17,7 @@ from postroom.app import Postroom
 from postroom.broker import ALL_TOPICS, QueueStatus
 from postroom.errors import StoreError
 from postroom.message import State
-from postroom.observe.stalls import WATCH
+from postroom.observe.worker_reports import WATCH
 from postroom.operations.groups import consumer_of_group
 from postroom.operations.sources import Sources
 from postroom.operations.status.model import Status

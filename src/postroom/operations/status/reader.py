@@ -31,7 +31,7 @@ from postroom.errors import (
     TopologyMissing,
 )
 from postroom.message import State
-from postroom.observe.stalls import WATCH, stall_of
+from postroom.observe.worker_reports import WATCH, stall_of
 from postroom.operations.groups import introduce, own_queues, tenant_of_queue
 from postroom.operations.members import (
     AnyApp,

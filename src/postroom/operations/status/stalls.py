@@ -17,6 +17,7 @@ import time
 from collections.abc import Iterator, Sequence
 from dataclasses import replace
 from datetime import datetime, timedelta
+from enum import Enum, auto
 
 from postroom._internal import shell
 from postroom._internal.clock import span
@@ -24,7 +25,7 @@ from postroom._internal.printable import printable
 from postroom.broker import QueueStatus
 from postroom.errors import StoreError
 from postroom.message import State
-from postroom.observe.stalls import WATCH
+from postroom.observe.worker_reports import WATCH
 from postroom.operations.groups import consumer_of_group
 from postroom.operations.notices import counted
 from postroom.operations.running import RunningMessage, pausing_messages
@@ -39,6 +40,18 @@ STALLED_AFTER = timedelta(seconds=45)
 _TIMEOUT = 3.0
 """Seconds for the database to tell who holds a lock."""
 _HEARTBEAT_DELAY = timedelta(seconds=5)
+
+
+class _Case(Enum):
+    PAUSED = auto()
+    """Also without a worker; other findings report both."""
+    WORKING = auto()
+    STUCK = auto()
+    """Messages wait behind handlers that do not finish."""
+    IDLE = auto()
+    """Messages wait, and no handler runs. They may be new, so a later reading decides."""
+    MAYBE_LOCKED = auto()
+    """A stall only if a database lock explains it."""
 
 
 class _LockStall(StatusFinding):
@@ -71,54 +84,61 @@ class Stalls:
     ) -> StatusFinding | None:
         key = sources.postroom.name, inbox.name
         earlier = self._idle.pop(key, None)
-        workers = [worker for worker in inbox.workers if worker.is_alive]
-        # A lock timeout pauses the consumer, between attempts that wait for the same lock.
-        has_lock_timeout = any(worker.is_paused_by_lock for worker in workers)
-        if not workers or (inbox.paused and not has_lock_timeout):
-            return None
         queues = _queues_of(inbox.name, status, sources.postroom.name)
         waiting = _waiting(inbox, queues)
-        finished_at = _last_progress(inbox.workers, with_failures=True)
-        succeeded_at = _last_progress(inbox.workers, with_failures=False)
-        starts = [
-            attempt.started_at
-            for attempt in inbox.attempts
-            if not is_within_own_limit(attempt, status.at)
-        ]
-        if starts:
-            since = max(finished_at, min(starts))
-        else:
-            ages = [inbox.oldest_at, *(queue.oldest_at for queue in queues)]
-            since = max(finished_at, min(filter(None, ages), default=finished_at))
-        is_overdue = status.at - since >= STALLED_AFTER
-        is_stalled = bool(waiting and is_overdue and starts)
-        if waiting and is_overdue and not (starts or inbox.attempts or _may_wait(workers)):
-            # The messages may have just arrived, or been freed.
+        case, since = _classify(inbox, queues, waiting, status.at)
+        if case is _Case.PAUSED:
+            return None
+        if case is _Case.WORKING:
+            return await _partial_stall(inbox, status.at, sources)
+        if case is _Case.IDLE:
             seen_at = earlier[0] if earlier and waiting >= earlier[1] else time.monotonic()
             self._idle[key] = seen_at, waiting
-            is_stalled = time.monotonic() - seen_at >= WATCH
-            self.undecided |= not is_stalled
-        # Timeouts free the slots without any progress, and a broker may not count what it has
-        # delivered in advance. Both are a stall only if a lock explains them.
-        is_failing = finished_at > succeeded_at and status.at - succeeded_at >= STALLED_AFTER
-        is_full = len(inbox.attempts) >= sum(worker.concurrency for worker in workers)
-        is_hidden = bool(queues and starts) and is_overdue and is_full
-        is_stalled &= not inbox.paused
-        if (
-            is_failing
-            and inbox.attempts
-            and (waiting or inbox.counts[State.WAITING] or inbox.paused)
-        ):
-            since = since if is_stalled else succeeded_at
-        elif not (is_stalled or is_hidden):
-            return await _partial_stall(inbox, status.at, sources)
-        locks = await _lock_holders(inbox, sources, status.at - min([since, *starts]))
-        if not (is_stalled or locks.is_cause):
+            if time.monotonic() - seen_at < WATCH:
+                self.undecided = True
+                return None
+        age = status.at - min([since, *_unlimited_starts(inbox, status.at)])
+        locks = await _lock_holders(inbox, sources, age)
+        if case is _Case.MAYBE_LOCKED and not locks.is_cause:
             return None
         problem = f"nothing has been handled for {span(status.at - since)}"
         if waiting:
             problem += f", and {counted(waiting, 'message')} {'wait' if waiting > 1 else 'waits'}"
         return _stall_finding(inbox, problem, locks, sources)
+
+
+def _classify(
+    inbox: ConsumerStatus, queues: Sequence[QueueStatus], waiting: int, now: datetime
+) -> tuple[_Case, datetime]:
+    """Return the first case that fits one reading, and since when the consumer is in that case."""
+    workers = [worker for worker in inbox.workers if worker.is_alive]
+    # A lock timeout pauses the consumer, between attempts that wait for the same lock.
+    if not workers or (inbox.paused and not any(worker.is_paused_by_lock for worker in workers)):
+        return _Case.PAUSED, now
+    finished_at = _last_progress(inbox.workers, with_failures=True)
+    succeeded_at = _last_progress(inbox.workers, with_failures=False)
+    starts = _unlimited_starts(inbox, now)
+    arrivals = filter(None, [inbox.oldest_at, *(queue.oldest_at for queue in queues)])
+    since = max(finished_at, min(starts or arrivals, default=finished_at))
+    is_overdue = now - since >= STALLED_AFTER
+    has_overdue_work = is_overdue and waiting and not inbox.paused
+    only_fails = finished_at > succeeded_at and now - succeeded_at >= STALLED_AFTER
+    has_more_work = waiting or inbox.counts[State.WAITING] or inbox.paused
+    is_full = len(inbox.attempts) >= sum(worker.concurrency for worker in workers)
+    cases = (
+        (has_overdue_work and starts, _Case.STUCK, since),
+        (has_overdue_work and not (inbox.attempts or _may_wait(workers)), _Case.IDLE, since),
+        # Timeouts free the slots without any progress.
+        (only_fails and inbox.attempts and has_more_work, _Case.MAYBE_LOCKED, succeeded_at),
+        # A broker may not count the messages that it has delivered in advance.
+        (is_overdue and starts and queues and is_full, _Case.MAYBE_LOCKED, since),
+    )
+    return next(((case, at) for fits, case, at in cases if fits), (_Case.WORKING, now))
+
+
+def _unlimited_starts(inbox: ConsumerStatus, now: datetime) -> list[datetime]:
+    """Return the start of each running attempt that is not within a limit of its own."""
+    return [one.started_at for one in inbox.attempts if not is_within_own_limit(one, now)]
 
 
 def with_causes(

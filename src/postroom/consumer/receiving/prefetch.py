@@ -29,7 +29,7 @@ _NEXT_CHECK = 0.005
 _FIX = "set `timeout` on the handler if it can hang"
 
 
-class StallMonitor:
+class PrefetchWindow:
     """Keeps other keys moving while messages queue up behind a slow or hung handler.
 
     Those messages are unacknowledged, so in the end they fill the prefetch window and nothing else
