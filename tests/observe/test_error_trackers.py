@@ -21,11 +21,11 @@ from postroom.integrations.asgi.service import _Task
 from postroom.message import SENSITIVE
 from postroom.observe.logs import LogObserver
 from postroom.web.errors import page_error
-from tests.observe.tracing import break_tracing, traces
 from tests.support.manual import blocks
 from tests.support.tasks import ONCE, TWICE
 from tests.support.waiting import until
 from tests.support.webhooks import sender
+from tests.tracing.traces import break_tracing, traces
 
 __all__ = ["traces"]
 

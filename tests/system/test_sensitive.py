@@ -18,7 +18,7 @@ from postroom.errors import HandlerTimeout
 from postroom.message import SENSITIVE
 from postroom.policies.retry import RetryAfter
 from tests.cli.conftest import empty_shop, shop
-from tests.observe.tracing import traces
+from tests.tracing.traces import traces
 from tests.web.visitor import LISTS, console_of, visiting
 
 __all__ = ["empty_shop", "shop", "traces"]

@@ -33,7 +33,8 @@ from postroom.observe.logs import fields_of
 from postroom.stores.memory import MemoryStore
 from postroom.testing.clock import ManualClock
 from tests.consumer.conftest import OrderPlaced, simple
-from tests.observe.tracing import (
+from tests.relay.conftest import Stage, note
+from tests.tracing.traces import (
     SAMPLED,
     TRACE_ID,
     UNSAMPLED,
@@ -44,7 +45,6 @@ from tests.observe.tracing import (
     traceparent,
     traces,
 )
-from tests.relay.conftest import Stage, note
 
 __all__ = ["simple", "traces"]
 

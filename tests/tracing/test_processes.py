@@ -15,9 +15,9 @@ from postroom import Consumer, Message, Relay, Route, Routes, SyncOutbox
 from postroom.connections import sqlite3_transactions
 from postroom.drivers import open_broker
 from postroom.stores.sqlite import SqliteStore
-from tests.observe.tracing import SAMPLED, TRACE_ID, is_child, remote, traces
 from tests.system.matrix.brokers import GROUPS
 from tests.system.matrix.site import pairs, site
+from tests.tracing.traces import SAMPLED, TRACE_ID, is_child, remote, traces
 
 __all__ = ["site", "traces"]
 
@@ -87,7 +87,7 @@ def test_one_trace_through_four_processes(site, tmp_path):
         "SHOP_TOPIC": site.place.topic,
         "SHOP_GROUPS": " ".join(GROUPS),
     }
-    shop = "tests.observe.traced_shop"
+    shop = "tests.tracing.traced_shop"
 
     with ExitStack() as stack:
 

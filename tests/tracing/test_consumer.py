@@ -29,7 +29,7 @@ from postroom.codecs.envelope import ENVELOPE, received
 from postroom.connections import sqlite3_transactions
 from postroom.desk.desk import Desk
 from tests.consumer.conftest import Invoiced, OrderPlaced, billing_on, simple
-from tests.observe.tracing import (
+from tests.tracing.traces import (
     SAMPLED,
     TRACE_ID,
     UNSAMPLED,
