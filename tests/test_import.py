@@ -1,8 +1,8 @@
 """Imports need no extra, load little, and have no cycle."""
 
-import ast
 import inspect
 import re
+import sqlite3
 import subprocess
 import sys
 from graphlib import TopologicalSorter
@@ -18,9 +18,7 @@ import postroom
 
 SOURCE = Path(postroom.__file__).parent
 LAZY_PACKAGES = sorted(
-    ".".join(path.parent.relative_to(SOURCE.parent).parts)
-    for path in SOURCE.rglob("__init__.py")
-    if "lazy_exports" in (source := path.read_text("utf-8")) and "__all__" in source
+    ".".join(path.parent.relative_to(SOURCE.parent).parts) for path in SOURCE.rglob("__init__.pyi")
 )
 ONLY_FOR_RUNNING = (
     *("app.runner", "checks.", "desk", "inbox", "outboxes", "relay.relay", "relay.publisher"),
@@ -56,7 +54,7 @@ def test_the_import_loads_only_what_declarations_need():
     loaded = modules_after("from postroom import Postroom")
 
     assert [name for name in loaded if name.startswith(ONLY_FOR_RUNNING)] == []
-    assert len(loaded) <= 93
+    assert len(loaded) <= 94
 
 
 async def test_deferring_a_task_loads_no_consumer_relay_or_other_database(tmp_path):
@@ -67,7 +65,7 @@ async def test_deferring_a_task_loads_no_consumer_relay_or_other_database(tmp_pa
     loaded = modules_after(DEFERS_A_TASK, tmp_path)
 
     assert [name for name in loaded if name.startswith(ONLY_FOR_RUNNING + other_stores)] == []
-    assert len(loaded) <= 229
+    assert len(loaded) <= 230
 
 
 def test_opening_an_application_loads_its_relay_and_consumers():
@@ -95,16 +93,24 @@ def test_submodules_are_attributes_of_the_package():
 
 
 @pytest.mark.parametrize("name", LAZY_PACKAGES)
-def test_type_checkers_see_the_lazy_exports_that_programs_get(name):
+def test_each_lazy_export_exists(name):
     package = import_module(name)
-    statements = ast.parse(inspect.getsource(package)).body
-    (block,) = (statement for statement in statements if isinstance(statement, ast.If))
 
-    for statement in block.body:
-        for alias in statement.names:
-            declared = getattr(import_module(statement.module), alias.name)
-            assert getattr(package, alias.name) is declared
+    assert [export for export in package.__all__ if not hasattr(package, export)] == []
     assert set(package.__all__) <= set(dir(package))
+
+
+def test_the_decorator_message_is_not_hidden_by_its_module():
+    modules_after("import postroom.message.chain; assert callable(postroom.message)")
+
+
+def test_the_documented_error_classifiers_are_exported():
+    error = sqlite3.OperationalError("no such table: orders")
+
+    assert (postroom.connections.outage(error), postroom.connections.conflict(error)) == (
+        None,
+        False,
+    )
 
 
 @pytest.mark.parametrize("cls", [postroom.Postroom, postroom.Consumer, postroom.Outbox])

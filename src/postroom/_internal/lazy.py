@@ -2,12 +2,15 @@
 
 import logging  # noqa: F401 - see `register_at_fork` below
 import os
+import re
 import sys
 import threading
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from importlib import import_module
 from importlib.util import find_spec
+
+import lazy_loader
 
 _FORK_TIMEOUT = 10.0
 _importers: list[int] = []
@@ -43,22 +46,26 @@ if hasattr(os, "register_at_fork"):
 
 
 def lazy_exports(
-    package: str, modules: Mapping[str, str]
-) -> tuple[Callable[[str], object], Callable[[], list[str]]]:
-    """Return a package's `__getattr__` and `__dir__`; `modules` has the submodule of each name.
+    package: str, file: str
+) -> tuple[Callable[[str], object], Callable[[], list[str]], list[str]]:
+    """Return a package's `__getattr__`, `__dir__` and `__all__`.
 
-    Import the same names under `TYPE_CHECKING`, and call this in its `else`: type checkers accept
-    any name from a module in which they see a `__getattr__`.
+    The `__init__.pyi` beside `file` lists the names, for lazy-loader and for type checkers.
     """
-    names = vars(sys.modules[package])
+    load, list_names, names = lazy_loader.attach_stub(package, file)
 
     def get(name: str) -> object:
-        if name in modules:
-            with delaying_forks():  # not cached, which would keep a test's mock after its patch
-                return getattr(import_module(f"{package}.{modules[name]}"), name)
-        # Programs use submodules such as `postroom.events` after only `import postroom`.
-        if name.isidentifier() and name[0] != "_" and find_spec(f"{package}.{name}"):
-            return import_module(f"{package}.{name}")
-        raise AttributeError(f"module {package!r} has no attribute {name!r}")
+        with delaying_forks():
+            # Programs use submodules such as `postroom.events` after only `import postroom`.
+            if (
+                name not in names
+                and re.fullmatch(r"[a-z]\w*", name)
+                and find_spec(f"{package}.{name}")
+            ):
+                return import_module(f"{package}.{name}")
+            value = load(name)
+        # lazy-loader caches the value, which would keep a test's mock after its patch.
+        vars(sys.modules[package]).pop(name, None)
+        return value
 
-    return get, lambda: sorted({*names, *modules})
+    return get, list_names, names

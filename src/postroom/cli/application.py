@@ -11,7 +11,8 @@ from typing import Any
 
 from postroom._internal.redact import redacted
 from postroom._internal.user_input import decoded, suggestion
-from postroom.app import Postroom, applications, driver_url
+from postroom.app import Postroom, applications
+from postroom.app.resources import driver_url
 from postroom.app.wiring import resources_of
 from postroom.cli.exit_codes import InvalidUsage
 from postroom.cli.loader import add_working_directory, load_application

@@ -10,7 +10,8 @@ from typing import Annotated
 import typer
 
 from postroom._internal.redact import redacted
-from postroom.app import Postroom, driver_url
+from postroom.app import Postroom
+from postroom.app.resources import driver_url
 from postroom.app.wiring import resources_of
 from postroom.checks.broker import uses_default_broker
 from postroom.checks.store import alembic

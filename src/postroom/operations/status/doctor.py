@@ -14,7 +14,8 @@ from postroom.checks import broker as broker_checks
 from postroom.checks import consumer as consumer_checks
 from postroom.checks import store as store_checks
 from postroom.checks import third_party
-from postroom.checks.finding import POSTROOM, Finding, Program, diagnosed
+from postroom.checks.finding import POSTROOM, Program, diagnosed
+from postroom.checks.finding import Finding as Finding  # noqa: PLC0414 - exported
 from postroom.checks.routes import RouteCheck, own_topology, unsent_rows
 from postroom.checks.takeovers import takeover_warnings
 from postroom.connections.failures.outages import too_many_connections

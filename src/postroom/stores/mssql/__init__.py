@@ -16,15 +16,7 @@ and these assumptions were not confirmed in any documentation:
 - DEADLOCK_PRIORITY LOW makes the store, not the application, lose a deadlock.
 """
 
-from typing import TYPE_CHECKING
-
 from postroom._internal.lazy import lazy_exports
-from postroom.stores.polling.server import Timeouts
 
-if TYPE_CHECKING:
-    from postroom.stores.mssql.store import MssqlStore
-else:
-    # Imported on first use, so that the statements can be built without pymssql.
-    __getattr__, __dir__ = lazy_exports(__name__, {"MssqlStore": "store"})
-
-__all__ = ["MssqlStore", "Timeouts"]
+# Imported on first use, so that the statements can be built without pymssql.
+__getattr__, __dir__, __all__ = lazy_exports(__name__, __file__)

@@ -26,7 +26,7 @@ from postroom.stores.mssql.drift import find_drift
 from postroom.stores.mssql.sequences import MssqlSequences
 from postroom.stores.mssql.server import MssqlServer
 from postroom.stores.passwords import Password
-from postroom.stores.polling.server import Timeouts
+from postroom.stores.polling.server import Timeouts as Timeouts  # noqa: PLC0414 - exported
 from postroom.stores.polling.store import PollingStore
 from postroom.stores.sql import migrations, sequences
 

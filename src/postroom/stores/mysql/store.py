@@ -30,7 +30,8 @@ from postroom.stores.mysql.drift import PRIVILEGE_HINT, cluster_problems, find_d
 from postroom.stores.mysql.lock_holders import find_lock_holders
 from postroom.stores.mysql.server import MysqlServer
 from postroom.stores.passwords import Password
-from postroom.stores.polling.server import Mode, Timeouts
+from postroom.stores.polling.server import Mode
+from postroom.stores.polling.server import Timeouts as Timeouts  # noqa: PLC0414 - exported
 from postroom.stores.polling.steps import Caller
 from postroom.stores.polling.store import PollingStore
 from postroom.stores.polling.transaction import Transaction

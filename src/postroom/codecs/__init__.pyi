@@ -1,0 +1,3 @@
+from .decoding import decode as decode
+from .encoding import encode as encode
+from .envelope import received as received

@@ -1,0 +1,1 @@
+from .client import begin_immediately as begin_immediately

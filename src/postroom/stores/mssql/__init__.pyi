@@ -1,0 +1,2 @@
+from .store import MssqlStore as MssqlStore
+from .store import Timeouts as Timeouts

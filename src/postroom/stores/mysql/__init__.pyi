@@ -1,0 +1,2 @@
+from .store import MysqlStore as MysqlStore
+from .store import Timeouts as Timeouts

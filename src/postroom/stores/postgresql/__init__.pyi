@@ -1,0 +1,2 @@
+from .database import Patience as Patience
+from .store import PostgresqlStore as PostgresqlStore
