@@ -1,11 +1,11 @@
-"""At the commit, the application's code counts towards `time_limit`, and the database does not."""
+"""The commit and the application's code around it count towards `time_limit`."""
 
 import asyncio
 import sqlite3
 import subprocess
 import threading
 import time
-from contextlib import asynccontextmanager, closing, contextmanager, nullcontext
+from contextlib import asynccontextmanager, closing, contextmanager
 
 import aiosqlite
 import psycopg
@@ -17,7 +17,6 @@ from sqlalchemy.util import await_only
 
 from postroom import Postroom, State
 from postroom.consumer.attempts import stopping
-from postroom.process.handler_work import work_of
 from tests.support.running_tasks import drained, rows
 from tests.support.stopping import COMMAND, ONCE, application, working
 from tests.support.tasks import async_application
@@ -56,7 +55,7 @@ def release():
 
 
 def prepare(url):
-    """Create the table, and defer two calls of `bill` with one key."""
+    """Create the table, and defer two calls of `bill`."""
     producer = application(url)
 
     @producer.task
@@ -66,7 +65,7 @@ def prepare(url):
         Base.metadata.create_all(session.connection())
     with producer.begin() as session:
         for number in (1, 2):
-            bill.using(key="k").defer(session, number)
+            bill.defer(session, number)
     return producer
 
 
@@ -192,57 +191,56 @@ def slow_commits(store_url):
     return store_url
 
 
-@pytest.mark.parametrize("form", ["method", "with", "statement"])
-async def test_a_slow_commit_of_a_client_in_c_does_not_count(slow_commits, form, interrupted):
+async def test_an_abandoned_commit_that_succeeds_is_not_repeated(slow_commits, interrupted):
     app = Postroom.from_url(engine_url(slow_commits), broker="memory:")
+    calls = []
 
     @contextmanager
     def begin():
-        with closing(psycopg2.connect(slow_commits)) as connection:
-            cursor = connection.cursor()
-            cursor.execute("select 1")
-            with connection if form == "with" else nullcontext():
-                yield connection
-            if form == "statement":
-                cursor.execute("COMMIT")
-            connection.commit()
+        with closing(psycopg2.connect(slow_commits)) as connection, connection:
+            connection.cursor().execute("select 1")
+            yield connection
 
     app.consumer("tasks", broker=None, begin=begin, poll=0.05, retry=ONCE)
 
     @app.task(time_limit=LIMIT)
     def bill(context, number: int):
+        calls.append(number)
         context.connection.cursor().execute("insert into invoice values (%s)", [number])
 
     assert await handle_both(app, slow_commits) == ([1, 2], [])
-    assert interrupted == []
+    assert sorted(calls) == [1, 2]
+    assert "exceeded its time limit" in interrupted[0]
 
 
-async def test_a_slow_commit_of_an_async_session_does_not_count(slow_commits, interrupted):
-    app = async_application(slow_commits)
+@pytest.mark.parametrize("make_app", [application, async_application])
+async def test_a_slow_commit_of_a_session_is_ended(slow_commits, make_app):
+    app = make_app(slow_commits)
 
-    @app.task(time_limit=LIMIT)
-    async def bill(context, number: int):
+    def bill(context, number: int):
         context.connection.add(Invoice(number=number))
-        event.listen(context.connection.sync_session, "before_commit", lambda _: None)
 
-    assert await handle_both(app, slow_commits) == ([1, 2], [])
-    assert interrupted == []
+    async def bill_async(context, number: int):
+        bill(context, number)
+
+    app.task(name="bill", time_limit=LIMIT)(bill if make_app is application else bill_async)
+
+    numbers, errors = await handle_both(app, slow_commits)
+
+    # The server may finish the commit before it gets the cancellation.
+    assert (numbers, len(errors)) in [([2], 1), ([1, 2], 0)]
+    assert all("exceeded its time limit" in error for error in errors)
 
 
-async def test_a_commit_is_awaited_after_a_listener_has_passed_the_limit(
+async def test_a_commit_that_ends_before_the_interruption_succeeds(
     slow_commits, monkeypatch, interrupted
 ):
-    monkeypatch.setattr(stopping, "_RETURN_WITHIN", SLOW / 2)
+    monkeypatch.setattr(stopping, "_RETURN_WITHIN", 3600)
     app = application(slow_commits)
 
     @app.task(time_limit=LIMIT)
     def bill(context, number: int):
-        def wait_for_limit(_session):
-            while number == 1 and not work_of(context._scope.await_check).must_stop:
-                time.sleep(0.01)
-
         context.connection.add(Invoice(number=number))
-        event.listen(context.connection, "before_commit", wait_for_limit)
 
     assert await handle_both(app, slow_commits) == ([1, 2], [])
     assert interrupted == []
@@ -277,7 +275,7 @@ def begin():
 
 app.consumer("tasks", broker=None, begin=begin, retry=RetryPolicy(max_attempts=1))
 
-@app.task(time_limit=0.5)
+@app.task(name="bill", time_limit=0.5)
 def bill(number: int):
     connection.cursor().execute("insert into invoice values (%s)", [number])
     if number == 1:

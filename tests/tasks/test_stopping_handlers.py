@@ -14,7 +14,6 @@ from types import SimpleNamespace
 import pytest
 from asgiref.sync import sync_to_async
 from fastapi.concurrency import run_in_threadpool
-from sqlalchemy import event, text
 
 from postroom import Backoff, RetryPolicy, State
 from postroom.consumer.attempts import calls, stopping
@@ -87,40 +86,6 @@ async def test_a_stalled_record_does_not_count_towards_the_time_limit(app, monke
         await drained(app)
 
     assert replacement.replacement_reason() is None
-
-
-@pytest.mark.soak
-@pytest.mark.parametrize("cause", ["database", "hook"])
-async def test_only_a_hook_makes_a_slow_commit_the_handlers_time(store_url, cause):
-    if not store_url.startswith("postgresql"):
-        pytest.skip("it needs a deferred trigger")
-    app = application(store_url)
-    release = threading.Event()
-
-    @app.task(time_limit=2)
-    def bill(context, _name: str):
-        context.connection.execute(text("insert into invoice values (1)"))
-        if cause == "hook":
-            event.listen(context.connection, "before_commit", lambda _: release.wait(60))
-
-    async with working(app):
-        with app.begin() as session:
-            session.execute(
-                text(
-                    "create table invoice (n integer);"
-                    "create function stall() returns trigger language plpgsql as "
-                    "'begin perform pg_sleep(5); return null; end';"
-                    "create constraint trigger stall after insert on invoice initially deferred "
-                    "for each row execute function stall()"
-                )
-            )
-        defer(app, bill, "a")
-        if cause == "hook":
-            await until(replacement.replacement_reason)
-            release.set()
-        await drained(app)
-
-    assert (replacement.replacement_reason() is None) == (cause == "database")
 
 
 @pytest.mark.parametrize(

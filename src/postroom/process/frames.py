@@ -26,11 +26,7 @@ def coroutine_frames(task: object) -> list[FrameType]:
 
 def thread_frames(thread: int) -> list[FrameType]:
     """Return the frames of a thread, the innermost first."""
-    return frames_from(sys._current_frames().get(thread))  # noqa: SLF001 - documented
-
-
-def frames_from(innermost: FrameType | None) -> list[FrameType]:
-    """Return the frame and its callers."""
+    innermost = sys._current_frames().get(thread)  # noqa: SLF001 - documented
     return [frame for frame, _ in walk_stack(innermost)] if innermost else []
 
 

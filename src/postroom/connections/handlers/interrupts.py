@@ -76,23 +76,6 @@ def cancel_django_statements(thread: int) -> None:
             threading.Thread(target=cancel, daemon=True).start()
 
 
-def is_in_commit_hook(joined: JoinedTransaction) -> bool:
-    """Return True if a commit that has not returned is known not to wait for the database."""
-    connection = joined.connection
-    with suppress(Exception):  # another thread is using the connection
-        if _client_of(connection) == "django" and connection.autocommit:
-            return True
-        if _client_of(connection).startswith("sqlalchemy"):
-            from postroom.connections.sqlalchemy.client import joined_connection
-
-            opened = joined_connection(connection)
-            if opened is not None and not opened.in_transaction():
-                return True
-        statuses = set(map(_psycopg_status, driver_connections(joined)))
-        return bool(statuses) and statuses.isdisjoint({None, _ACTIVE})
-    return False
-
-
 def roll_back_own_transactions(thread: int) -> None:
     """Release the locks of a thread that has been stopped, but waits in C code; it may block."""
     for connection in _opened_by(thread):

@@ -6,6 +6,9 @@ Invariant: such a handler ends. There are three steps:
 2. Interrupt it, once: raise an exception in its threads, and kill its programs.
 3. Replace the process, when its other handlers have finished. Only this step is certain to work,
    and the second can leave any lock held, so it is armed first.
+
+The commit and its hooks count towards the time limit. The first step leaves a commit alone, so one
+that ends before the second step succeeds. After the second, the inbox row tells whether it did.
 """
 
 import asyncio
@@ -15,13 +18,16 @@ from collections.abc import Mapping
 from threading import Thread
 
 from postroom._internal.printable import printable
-from postroom.connections.handlers.interrupts import roll_back_own_transactions
+from postroom.connections.await_check import is_sqlalchemy
+from postroom.connections.handlers.interrupts import (
+    roll_back_from_outside,
+    roll_back_own_transactions,
+)
 from postroom.connections.handlers.tracked_threads import (
     bypass_blocked_threads,
     track_popen,
     track_running_loop,
 )
-from postroom.consumer.attempts.commit_hooks import is_in_application, roll_back_if_in_listener
 from postroom.consumer.attempts.deduplication import is_cancelled
 from postroom.consumer.attempts.handler_threads import (
     location,
@@ -156,7 +162,7 @@ class HandlerStopper:
 
     def _check(self, last_check: float) -> None:
         for attempt in self._running.attempts if self.limits else ():
-            if _waits_for_database(attempt):
+            if attempt.scope is not None and not _is_in_handler(attempt):  # its outcome is written
                 attempt.commit_wait += time.monotonic() - max(last_check, attempt.started)
             elif attempt.forced is None and self._seconds_left(attempt) < 0:
                 self._force(attempt, self._limit_error(attempt))
@@ -220,8 +226,7 @@ class HandlerStopper:
         if not is_running:
             kill_with_descendants(programs_of(scope))
         elif not attempt.is_abandoned:
-            if not self._commits_after_limit(attempt):
-                self._interrupt(attempt, scope)
+            self._interrupt(attempt, scope)
         else:
             self._release(attempt, scope)
 
@@ -232,13 +237,7 @@ class HandlerStopper:
             for thread in threads_of(scope):
                 Thread(target=roll_back_own_transactions, args=(thread,), daemon=True).start()
         elif scope.is_committing:
-            roll_back_if_in_listener(scope)
-
-    def _commits_after_limit(self, attempt: Attempt) -> bool:
-        """Return whether a hook has passed the time limit, and then let the commit begin."""
-        is_late = isinstance(attempt.forced, TimeLimitError) and attempt in self._running.attempts
-        has_returned = attempt.scope is not None and attempt.scope.has_returned
-        return is_late and has_returned and _waits_for_database(attempt)
+            _roll_back_commit(scope)
 
     def _interrupt(self, attempt: Attempt, scope: ContextScope) -> None:
         problem = attempt.forced or self._limit_error(attempt)
@@ -270,7 +269,7 @@ def _is_call(attempt: Attempt) -> bool:
 
 
 def _is_in_handler(attempt: Attempt) -> bool:
-    """Return whether code of the handler may be running, which includes its commit hooks."""
+    """Return whether code of the handler may be running, which includes its commit."""
     scope = attempt.scope
     if scope is None:
         return False
@@ -280,14 +279,12 @@ def _is_in_handler(attempt: Attempt) -> bool:
     return has_task or scope.await_check.token is not None or bool(threads_of(scope))
 
 
-def _waits_for_database(attempt: Attempt) -> bool:
-    """Return whether the handler has ended, and its outcome is being written."""
-    scope = attempt.scope
-    if scope is None:
-        return False
-    if scope.has_returned:
-        return not is_in_application(scope)
-    return not _is_in_handler(attempt)
+def _roll_back_commit(scope: ContextScope) -> None:
+    """Release the locks of a thread's abandoned commit, or its failure could not be recorded."""
+    joined, scope.joined = scope.joined, None  # once is enough
+    # Another client's connection may be back in its pool, and in use for another transaction.
+    if joined is not None and is_sqlalchemy(joined.connection) and isinstance(scope.runner, int):
+        Thread(target=roll_back_from_outside, args=(joined.connection,), daemon=True).start()
 
 
 def _has_children(attempt: Attempt) -> bool:

@@ -20,7 +20,7 @@ from contextlib import (
     suppress,
 )
 from contextvars import Context as EmptyContext
-from contextvars import copy_context
+from contextvars import ContextVar, copy_context
 from dataclasses import dataclass, replace
 from functools import partial
 from typing import Any, cast
@@ -77,6 +77,8 @@ _log = get_logger("postroom.consumer")
 _NOTHING = nullcontext()
 _KILL_WITHIN = 2.0
 """Seconds to wait for a connection on which to stop an interrupted handler's MySQL statement."""
+_commit_of = ContextVar[object]("postroom_commit_of")
+"""Marks the tasks that a commit starts with the transaction's task."""
 
 type Work[T] = Callable[[Transaction], Awaitable[T]]
 """The body of a transaction; it may await only that transaction."""
@@ -206,7 +208,9 @@ class Executor:
                         if isinstance(error, Exception):
                             await discard_if_wrong_server(connection, error)
                         raise
-                    _check_after_listeners(connection, cleanup)
+                    if is_sqlalchemy(connection):
+                        _check_after_listeners(connection, cleanup)
+                        _commit_of.set(scope.runner)
                     scope.is_committing = True
                 if scope.is_committing:
                     await transaction.notify_listeners()
@@ -513,9 +517,12 @@ class TaskBlock:
             interrupt_aiosqlite(self.drivers)  # now, because SQLAlchemy's cleanup waits for it
 
     def abandon_commit(self, error: BaseException) -> None:
-        """Cancel the task; the inbox row tells whether it has committed."""
+        """Cancel the commit; the inbox row tells whether it has committed."""
         self.error = self.error or error
-        self.task.cancel()
+        # SQLAlchemy commits in a second task, which it shields from the cancellation of the first.
+        for task in asyncio.all_tasks():
+            if self.task in (task, task.get_context().get(_commit_of)):
+                task.cancel()
 
     def call_later(self, seconds: float, callback: Callable[[], None]) -> None:
         """Schedule a call on the event loop."""
@@ -545,8 +552,7 @@ def _in_copied_context(steps: Coroutine[Any, Any, None]) -> Generator[Any, Any]:
 
 
 def _check_after_listeners(connection: Any, cleanup: ExitStack) -> None:
-    if is_sqlalchemy(connection):
-        from postroom.connections.sqlalchemy import client as sqlalchemy  # noqa: PLC0415 - an extra
+    from postroom.connections.sqlalchemy import client  # noqa: PLC0415 - an extra
 
-        for remove_check in sqlalchemy.check_after_listeners(connection):
-            cleanup.callback(remove_check)
+    for remove_check in client.check_after_listeners(connection):
+        cleanup.callback(remove_check)
