@@ -1,19 +1,15 @@
 """Tasks in a Django project's `tasks.py`."""
 
-import asyncio
 import os
 import re
 import subprocess
 import sys
 
-import httpx
 import pytest
-
-from tests.support.waiting import until
 
 FILES = {
     "settings.py": """
-INSTALLED_APPS = ["postroom.integrations.django", "shop", "legacy", "stock"]
+INSTALLED_APPS = ["postroom.integrations.django", "shop", "stock"]
 USE_TZ = False
 TIME_ZONE = "Europe/Berlin"
 DATABASES = {"default": {
@@ -21,8 +17,6 @@ DATABASES = {"default": {
     "OPTIONS": {"transaction_mode": "IMMEDIATE"},
 }}
 """,
-    "legacy/__init__.py": "",
-    "legacy/tasks.py": "import another_task_queue",
     "shop/__init__.py": "",
     "shop/tasks.py": """
 from datetime import datetime
@@ -104,27 +98,18 @@ class Tasks(TestCase):
             print("sent nothing yet")
         send.defer(6)
 
-    def test_a_moved_task_keeps_its_unique_windows(self):
-        assert [defer_from(module, 1) for module in ("a", "b", "a")] == [1, 0, 0]
-
-    def test_a_task_keeps_its_unique_windows_when_it_gets_a_namesake(self):
-        assert defer_from("a", 1) == 1
-        with patch.object(declared_tasks, "may_have_unknown_namesake", bool):
-            assert [defer_from(module, 1) for module in ("a", "b", "b")] == [0, 1, 0]
-
-    @patch.object(declared_tasks, "may_have_unknown_namesake", bool)
     def test_each_module_has_its_own_unique_windows(self):
         assert [defer_from(module, 1) for module in ("a", "b", "a", "b")] == [1, 1, 0, 0]
         # A call without a module takes the same claim as earlier releases.
         assert [defer_from(module, 2) for module in ("a", None)] == [1, 0]
         assert [defer_from(module, 3) for module in (None, "a", "a")] == [1, 0, 0]
 
-    @patch.object(consumer, "is_consumer_in_task_module", lambda: False)
     def test_a_late_choice_of_the_tasks_database_is_a_warning(self):
+        declared_tasks.declared_consumers()
         with patch.object(consumer._DefaultConsumer, "current", None):
             with self.assertLogs("postroom") as logs:
                 consumer._configure_tasks(Mock(using="jobs"))
-        assert "AppConfig.ready()" in logs.output[0]
+        assert "an app's `tasks` module" in logs.output[0]
 
     def test_a_time_of_day_needs_a_zone_unless_the_project_has_utc(self):
         for when in ("0 3 * * *", "@daily", "* * * * mon"):
@@ -264,7 +249,6 @@ def test_the_worker_finds_and_runs_the_tasks_of_installed_apps(manage):
     worker = manage("postroom", "run", "--until-empty")
 
     assert sorted(sent_by(worker)) == ["1", "2", "shop None", "stock"]
-    assert "cannot import legacy.tasks" in worker.stderr
 
 
 @pytest.mark.slow
@@ -282,29 +266,15 @@ def test_check_reports_a_task_that_cannot_run(manage, tmp_path):
     assert "E003) task count must be `def`" in manage("check", exit_code=1).stderr
 
 
-@pytest.mark.soak
-async def test_a_worker_that_cannot_import_its_tasks_is_not_ready(manage, tmp_path):
-    manage("migrate")
-    (tmp_path / "stock/tasks.py").write_text("import missing\n" + FILES["stock/tasks.py"])
-    command = [sys.executable, "-m", "django", "postroom", "run", "--listen=127.0.0.1:0"]
-    variables = {**os.environ, "DJANGO_SETTINGS_MODULE": "settings"}
-    log = tmp_path / "log"
+@pytest.mark.slow
+def test_a_module_that_cannot_be_imported_stops_workers_and_callers(manage, tmp_path):
+    (tmp_path / "stock/tasks.py").write_text(FILES["stock/tasks.py"] + "import missing\n")
+    defer = "from shop.tasks import place; place.defer(1)"
 
-    with log.open("w") as output:
-        worker = await asyncio.create_subprocess_exec(
-            *command, cwd=tmp_path, env=variables, stderr=output
-        )
-    try:
-        url = await until(lambda: re.search(r"http://\S+/ready", log.read_text()))
-
-        async def names_the_module():
-            response = await asyncio.to_thread(httpx.get, url[0], timeout=60, trust_env=False)
-            return response.status_code == 503 and "imported from stock.tasks (" in response.text
-
-        assert await until(names_the_module)
-    finally:
-        worker.kill()
-        await worker.wait()
+    assert re.search("W003.*No module named 'missing'", manage("migrate").stderr)
+    for words in (("postroom", "run", "--until-empty"), ("shell", "-c", defer)):
+        error = manage(*words, exit_code=1).stderr
+        assert re.search("cannot import the `tasks` module.*No module named 'missing'", error)
 
 
 WITH_LIFESPAN = """

@@ -158,25 +158,6 @@ async def test_a_unique_value_belongs_to_one_function_whatever_each_process_impo
     assert counts == [1, 1, 0, 0]
 
 
-@pytest.mark.parametrize(
-    ("sender_options", "worker_options", "broken_modules"),
-    [("", "", set()), ("", 'name="cleanup"', set()), ('name="cleanup"', "", {"invoicing.tasks"})],
-)
-def test_a_call_waits_while_its_app_cannot_be_imported(
-    project, monkeypatch, sender_options, worker_options, broken_modules
-):
-    call = call_of(*project.start("invoicing.tasks", options=sender_options))
-    app, own_task = project.start("postage.tasks", options=worker_options)
-    monkeypatch.setattr("postroom.consumer.task_lookup.failed_apps", {"invoicing"})
-    monkeypatch.setattr("postroom.consumer.task_lookup.broken_modules", broken_modules)
-
-    with pytest.raises(UnknownType, match="cannot import the tasks of invoicing"):
-        run(app, call)
-    run(app, call_of(app, own_task))
-
-    assert project.ran == [("postage.tasks", 1)]
-
-
 @pytest.mark.parametrize("options", ["", 'name="cleanup"'])
 def test_a_call_of_a_new_namesake_waits_for_a_worker_that_has_it(project, options):
     call = call_of(*project.start("kiosk.exports", "kiosk.users")[:2])

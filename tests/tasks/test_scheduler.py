@@ -283,13 +283,3 @@ async def test_while_its_table_fails_other_tasks_run(tmp_path, monkeypatch):
 
     assert any("postroom_schedule" in getattr(event, "problem", "") for event in events)
     assert "its periodic tasks do not run" in status.problems[0]
-
-
-async def test_a_process_with_a_broken_module_retires_no_schedule(store, clock, monkeypatch):
-    monkeypatch.setattr("postroom.consumer.scheduler.broken_modules", {"shop.tasks"})
-    await catch_up(process(store, "1h"))
-    clock.advance(timedelta(hours=1.5))
-
-    await catch_up(process(store, None))
-
-    assert (await store.schedules())[0].next_tick is not None

@@ -43,8 +43,6 @@ class Unique:
     until_start: bool = False
     per: tuple[str, ...] | None = None
     """The headers whose values have separate claims; None if the put does not say."""
-    may_have_namesake: bool = True
-    """If not, a claim from another module is this task's own, from before it moved."""
 
     def scopes(self, message: Message) -> list[tuple[str, bool | None]]:
         """Return the names to claim, from the type, which all releases claim, to the narrowest.
@@ -55,7 +53,7 @@ class Unique:
         module = message.headers.get("task-module")
         prefix, _, name = message.type.rpartition(":")
         if module is not None and not name.startswith(f"{module}."):
-            scopes.append((f"{prefix}:{module}.{name}", self.may_have_namesake))
+            scopes.append((f"{prefix}:{module}.{name}", True))
         elif (purpose := _purpose(message)) != message.type:
             scopes.append((purpose, True))
         if headers := self._headers_of(message):

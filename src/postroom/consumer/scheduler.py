@@ -24,7 +24,6 @@ from postroom._internal.tasks import wait_at_most
 from postroom.consumer import shared_schedules
 from postroom.consumer.failures import reason_of, warning
 from postroom.consumer.options import ConsumerOptions
-from postroom.consumer.task_lookup import broken_modules
 from postroom.consumer.task_rules import TaskRules, tick_id
 from postroom.errors import SettingsError, StoreError, StoreUnavailable
 from postroom.events import Warned
@@ -111,8 +110,7 @@ class Scheduler:
         wait = _LONGEST_WAIT
         for name, (rules, schedule) in self._periodic.items():
             wait = min(wait, await self._advance(store, rules, schedule, records.get(name), now))
-        # A task that cannot be imported is late, not removed.
-        for record in () if broken_modules else records.values():
+        for record in records.values():
             if record.name not in self._periodic and _is_abandoned(record, now):
                 retired = replace(record, next_tick=None, revision=record.revision + 1)
                 await store.advance_schedule(retired, (), ())

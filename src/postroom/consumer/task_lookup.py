@@ -19,11 +19,6 @@ from postroom.consumer.task_rules import MODULE, TaskRules
 from postroom.message import Message
 from postroom.store.tasks import TICK
 
-failed_apps: set[str] = set()
-"""The Django apps whose `tasks` module this process has failed to import."""
-broken_modules: set[str] = set()
-"""Those of the modules that use Postroom, and so keep the worker from being ready."""
-
 
 def find_task(tasks: Collection[TaskRules], message: Message) -> TaskRules | None:
     """Return None if no task has the call's name, or if it is not certain which one is meant."""
@@ -36,7 +31,7 @@ def find_task(tasks: Collection[TaskRules], message: Message) -> TaskRules | Non
     for task in namesakes:
         if module is not None and task.module == module:
             return task
-    return None if _may_need_failed_module(message) else _find_by_name(namesakes, message)
+    return _find_by_name(namesakes, message)
 
 
 def _find_by_name(namesakes: list[TaskRules], message: Message) -> TaskRules | None:
@@ -56,8 +51,6 @@ def _find_by_name(namesakes: list[TaskRules], message: Message) -> TaskRules | N
 
 def explain_unknown(tasks: Iterable[TaskRules], message: Message) -> str:
     """Return the cause and the fix for a call that `find_task` has refused."""
-    if _may_need_failed_module(message):
-        return f"this worker cannot import the tasks of {', '.join(sorted(failed_apps))}"
     namesakes = _namesakes(tasks, message)
     if not namesakes:
         return "import its module where the worker's application is, or after a rename set name="
@@ -79,14 +72,6 @@ def is_declared_by(module: str, message_type: str, message: Message) -> bool:
         return True
     has_name = _short_type(message_type) == _short_type(message.type)
     return has_name and _is_same_module(module, wanted)
-
-
-def _may_need_failed_module(message: Message) -> bool:
-    """A module that cannot be imported may declare a second task with the call's name."""
-    module = message.headers.get(MODULE)
-    if module is None:
-        return bool(broken_modules) and TICK not in message.headers
-    return bool(broken_modules) or any(module.startswith(f"{app}.") for app in failed_apps)
 
 
 def _namesakes(tasks: Iterable[TaskRules], message: Message) -> list[TaskRules]:

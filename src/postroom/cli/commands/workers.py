@@ -68,7 +68,6 @@ from postroom.consumer import Consumer
 from postroom.consumer.attempts.stopping import end_unfinished_handlers
 from postroom.consumer.derived import is_local
 from postroom.consumer.lifespans import within_lifespans
-from postroom.consumer.task_lookup import broken_modules
 from postroom.drivers import MEMORY, scheme_of
 from postroom.operations.members import AnyApp, AnyConsumer
 from postroom.outboxes import Outboxes
@@ -458,11 +457,7 @@ async def _hosting(
             logging_summaries(logs),
             opening(context, [logs, *observers], health=health, consumers=consumers) as host,
         ):
-            # So that a rolling deploy stops. A worker of named consumers may not need them.
-            is_broken = broken_modules and "paths" in context.params and not context.params["paths"]
-            problem = f"cannot be imported from {', '.join(sorted(broken_modules))} (see the log)"
-            with host.health.part("tasks", problem) if is_broken else nullcontext():
-                yield host, logs
+            yield host, logs
 
 
 async def _supervise(

@@ -1,8 +1,6 @@
 """System checks; none of them connects to a database."""
 
 from collections.abc import Iterator
-from importlib.util import find_spec
-from pathlib import Path
 from pkgutil import resolve_name
 
 from django.core.checks import CheckMessage, Error, Warning  # noqa: A004
@@ -12,13 +10,9 @@ from postroom.app import Postroom
 from postroom.checks.broker import missing_broker, uses_default_broker
 from postroom.errors import SettingsError
 from postroom.integrations.django.conf import consumer_paths, databases, settings_of
-from postroom.integrations.django.declared_tasks import (
-    declared_consumers,
-    loaded_consumers,
-)
+from postroom.integrations.django.declared_tasks import declared_consumers
 from postroom.integrations.django.store_url import UnsupportedEngine
 from postroom.integrations.django.task_consumers import backend_consumers, celery_consumers
-from postroom.integrations.django.task_modules import import_task_modules
 from postroom.settings import Settings
 from postroom.stores.sqlite_paths import IN_MEMORY
 
@@ -37,25 +31,15 @@ def check_settings(**_: object) -> list[CheckMessage]:
 def check_tasks(**_: object) -> list[CheckMessage]:
     """Report the tasks that a worker could not run."""
     try:
-        errors = import_task_modules()
-        for consumer in loaded_consumers():
+        for consumer in declared_consumers():
             for task in consumer.handlers.tasks.values():
                 task.check()
     except SettingsError as error:
         return [Error(error.reason, id="postroom.E003")]
-    return [
-        Warning(
-            f"{module} cannot be imported, so its tasks do not run: {error!r}", id="postroom.W003"
-        )
-        for module, error in errors.items()
-        if _uses_postroom(module)
-    ]
-
-
-def _uses_postroom(module: str) -> bool:
-    spec = find_spec(module)
-    path = Path(spec.origin) if spec and spec.origin else None
-    return path is not None and (path.name == "__init__.py" or b"postroom" in path.read_bytes())
+    except ImportError as error:  # a broken module must not stop `migrate`
+        hint = "`manage.py postroom status` shows the traceback."
+        return [Warning(f"No task is deferred or run: {error}", hint=hint, id="postroom.W003")]
+    return []
 
 
 def _needs_broker(settings: Settings) -> bool:

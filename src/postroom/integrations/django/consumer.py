@@ -3,7 +3,6 @@
 from dataclasses import dataclass, field
 from functools import cache
 
-from django.apps import apps
 from django.db import DEFAULT_DB_ALIAS
 
 from postroom._internal.logs import warn_once
@@ -12,7 +11,7 @@ from postroom.consumer import Consumer
 from postroom.consumer.options import Begin, ConsumerOptions
 from postroom.errors import SettingsError
 from postroom.integrations.django.outbox import get_postroom, project_middleware
-from postroom.integrations.django.task_modules import is_consumer_in_task_module
+from postroom.integrations.django.task_modules import has_imported_task_modules
 from postroom.store import Store
 from postroom.tasks import DEFAULT_CONSUMER
 
@@ -69,18 +68,18 @@ def default_task_consumer() -> DjangoConsumer:
 
 
 def _configure_tasks(consumer: DjangoConsumer) -> None:
-    """Let it run the tasks, also those of apps that Django has imported before it."""
+    """Make the consumer the default for tasks, also for those that are declared already."""
     current = _DefaultConsumer.current
     if current is not None and current.handlers is consumer.handlers:
         return
     if current is not None and _DefaultConsumer.is_configured:
         raise SettingsError(f"consumer {DEFAULT_CONSUMER} is declared twice; keep one declaration")
-    if consumer.using != DEFAULT_DB_ALIAS and apps.ready and not is_consumer_in_task_module():
+    if consumer.using != DEFAULT_DB_ALIAS and has_imported_task_modules():
         warn_once(
             f"consumer {DEFAULT_CONSUMER}",
             "a process that has not imported it stores its calls in the default database, where "
             "they never run",
-            "import its module in AppConfig.ready()",
+            "declare it in an app's `tasks` module",
         )
     if current is not None:
         object.__setattr__(consumer, "handlers", current.handlers)

@@ -2,41 +2,28 @@
 
 from collections.abc import Callable, Coroutine
 from contextlib import suppress
-from dataclasses import replace
 from datetime import datetime, timedelta
 from pkgutil import resolve_name
-from typing import Any, Protocol, Unpack, cast, overload
+from typing import Any, Protocol, Unpack, overload
 
 from django.apps import apps
 from django.conf import settings
 from django.utils.timezone import get_default_timezone, make_aware
 
 from postroom._internal.durations import Duration
-from postroom._internal.logs import get_logger
-from postroom.codecs.encoding import PutOptions
-from postroom.codecs.unique import pop_unique
-from postroom.connections.failures.redaction import redact_error
 from postroom.consumer import AsyncCallContext, CallContext, Consumer, Context
-from postroom.consumer.task_lookup import broken_modules, failed_apps
 from postroom.errors import SettingsError
 from postroom.integrations.django.conf import consumer_paths
 from postroom.integrations.django.consumer import DjangoConsumer, default_task_consumer
 from postroom.integrations.django.outbox import put_task
-from postroom.integrations.django.task_modules import (
-    import_related_modules,
-    import_task_modules,
-    may_have_unknown_namesake,
-    mentions_postroom,
-)
-from postroom.message import Message, message_type
-from postroom.policies.route import task_name
+from postroom.integrations.django.task_modules import import_task_modules
+from postroom.message import Message
 from postroom.policies.schedule import Missed, Schedule
 from postroom.tasks.annotations import CONTEXTS
 from postroom.tasks.declaring import DEFAULT_CONSUMER, Declarer, WithContext, require_same_database
 from postroom.tasks.options import TaskOptions
 from postroom.tasks.task import BaseTask
 
-_log = get_logger("postroom")
 _consumers: dict[str, DjangoConsumer] = {}
 """The consumers that have tasks, by name."""
 
@@ -63,8 +50,9 @@ class DjangoTask[**P, R](BaseTask[P, R]):
 
         After a handler's context as the first argument, it commits with that handler's success.
         """
-        self._import_related_modules()
         try:
+            if apps.models_ready:
+                import_task_modules()
             if args and isinstance(args[0], CONTEXTS):
                 require_same_database(self.name, args[0], _current(self.consumer).store)
                 return self._defer(args[0], args[1:], kwargs)
@@ -73,13 +61,6 @@ class DjangoTask[**P, R](BaseTask[P, R]):
             self._hide_arguments(error)
             del args, kwargs
             raise
-
-    def _import_related_modules(self) -> None:
-        """Other apps can change the task's name and its database, also in a web process."""
-        if apps.models_ready:
-            rules = self._registration.rules
-            name = None if rules.module is None else rules.short_name
-            import_related_modules(name, find_consumer=self.consumer.name == DEFAULT_CONSUMER)
 
 
 class _Decorator(Protocol):
@@ -142,18 +123,7 @@ def _refuse_other_zone(schedule: Schedule) -> None:
 
 def declared_consumers() -> list[Consumer]:
     """Import the tasks of the installed apps, and return the consumers that have any."""
-    for module, error in import_task_modules().items():
-        _log.error(
-            "cannot import %s, so its tasks do not run", module, exc_info=redact_error(error)
-        )
-        failed_apps.add(module.removesuffix(".tasks"))
-        if mentions_postroom(module):
-            broken_modules.add(module)
-    return loaded_consumers()
-
-
-def loaded_consumers() -> list[Consumer]:
-    """Return the consumers of the tasks that have been imported."""
+    import_task_modules()
     for path in consumer_paths() if DEFAULT_CONSUMER in _consumers else ():
         with suppress(Exception):  # `run` reports it
             resolve_name(path)  # it may be the consumer `tasks`
@@ -183,18 +153,8 @@ def _put(consumer: DjangoConsumer, event: object, **options: Any) -> tuple[Messa
         moment = options.get(option)
         if not settings.USE_TZ and isinstance(moment, datetime) and moment.tzinfo is None:
             options[option] = make_aware(moment, get_default_timezone())
-    if unique := pop_unique(cast("PutOptions", options), 1):
-        is_ambiguous = _is_ambiguous(options["type"])
-        options["unique"] = replace(unique, may_have_namesake=is_ambiguous)
     fix = "give the task a consumer=DjangoConsumer(NAME, using=..., broker=None)"
     return put_task(event, _current(consumer).using, fix=fix, **options)
-
-
-def _is_ambiguous(call_class: type) -> bool:
-    """Return whether a task that this process has not imported may have the call's type."""
-    declared = message_type(call_class)
-    name = declared and task_name(declared.name)
-    return not (name and apps.models_ready) or may_have_unknown_namesake(name)
 
 
 _declarer = Declarer(DjangoTask, _consumer_for, _put, engine_is_async=lambda _: False)

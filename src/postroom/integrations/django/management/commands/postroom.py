@@ -142,7 +142,8 @@ def _shared_store(settings: Settings | None) -> Store | None:
 
 
 def _consumers() -> tuple[str | Consumer, ...]:
-    return (*consumer_paths(), *celery_consumers(), *backend_consumers(), *declared_consumers())
+    declared = declared_consumers()  # first, to notice a consumer `tasks` that callers miss
+    return (*consumer_paths(), *celery_consumers(), *backend_consumers(), *declared)
 
 
 def _settings() -> Settings:
