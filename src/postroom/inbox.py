@@ -19,7 +19,7 @@ from postroom.connections import (
 )
 from postroom.connections.at_once import AtOnce, Awaited, at_once
 from postroom.connections.await_check import must_await
-from postroom.connections.detect import SUPPRESSED, raises_commit_errors
+from postroom.connections.detect import SUPPRESSED, raises_commit_errors, trusted
 from postroom.connections.handlers.commit_guard import (
     CommitGuard,
     guard_transaction,
@@ -101,8 +101,14 @@ class Inbox:
         async def call(connection: S) -> None:
             check_run(effect(connection), "effect", "pass a plain function, or use `apply_async`")
 
+        def begin_awaited() -> AbstractAsyncContextManager[S]:
+            return Awaited(begin())
+
+        if raises_commit_errors(begin):
+            trusted(begin_awaited)
+
         def transaction() -> bool:
-            return at_once(self._apply(lambda: Awaited(begin()), join, message_id, call))
+            return at_once(self._apply(begin_awaited, join, message_id, call))
 
         return persistently(transaction)
 
@@ -131,10 +137,8 @@ class Inbox:
     ) -> bool:
         guard: CommitGuard | None = None
         failure: BaseException | None = None
-        block = begin()
-        is_trusted = raises_commit_errors(block.block if isinstance(block, Awaited) else block)
         try:
-            async with block as connection:
+            async with begin() as connection:
                 try:
                     guard = await self.mark(join(connection), message_id)
                     if guard is None:
@@ -157,7 +161,7 @@ class Inbox:
                     async with begin() as connection:
                         await join(connection).run(self._store.unmark(guard.mark))
             raise
-        if not is_trusted:
+        if not raises_commit_errors(begin):
             await self._require_marked(begin, join, message_id)
         return True
 

@@ -7,12 +7,14 @@ from contextlib import (
     contextmanager,
 )
 from dataclasses import replace
+from functools import wraps
 from unittest.mock import AsyncMock
 
 import pytest
+from sqlalchemy import create_engine
 
-from postroom import Inbox, events
-from postroom.connections import aiosqlite_transactions, sqlite3_transactions
+from postroom import Inbox, Postroom, events
+from postroom.connections import aiosqlite_transactions, django_transactions, sqlite3_transactions
 from postroom.connections.detect import raises_commit_errors
 from postroom.errors import StoreUnavailable
 from tests.consumer.conftest import OrderPlaced
@@ -110,7 +112,18 @@ async def test_the_usual_begins_are_trusted(server, simple):
         async with AsyncExitStack() as stack:
             begins |= {name: await make(place, stack) for name, make in KINDS.items()}
 
-            untrusted = [name for name in begins if not raises_commit_errors(begins[name]())]
+            untrusted = [name for name in begins if not raises_commit_errors(begins[name])]
 
     # The tests wrap scoped sessions in functions of their own.
     assert untrusted == [name for name in begins if "scoped" in name]
+
+
+def test_a_function_that_wraps_a_trusted_begin_is_not_trusted(tmp_path):
+    app = Postroom.from_url(f"sqlite:///{tmp_path}/shop.db")
+    engine = create_engine("sqlite://")
+    begins = [app.begin, app.consumer("billing").begin, engine.begin, django_transactions()]
+
+    wrappers = [wraps(begin)(lambda: None) for begin in begins]
+
+    assert all(map(raises_commit_errors, begins))
+    assert not any(map(raises_commit_errors, wrappers))

@@ -30,7 +30,7 @@ from postroom.connections import (
     SyncConnection,
 )
 from postroom.connections.clients import is_awaited
-from postroom.connections.detect import unwrapped
+from postroom.connections.detect import trusted, unwrapped
 from postroom.connections.handlers.call_scope import CallSessions, no_call_sessions, scope_of
 from postroom.consumer import Consumer
 from postroom.consumer.handlers import Middleware
@@ -251,6 +251,7 @@ class Postroom(DeclaresTasks):
         """Read `postroom.toml` and the environment as `Settings.load` does."""
         return cls(Settings.load(path), observers=observers)
 
+    @trusted
     def begin(self, session: object = None, *, savepoint_commits: bool = False) -> Any:
         """Open a session in a transaction, for `with`, or `async with` if the engine is async.
 
@@ -288,6 +289,7 @@ class Postroom(DeclaresTasks):
 
         return savepoint_block(unwrapped(session))
 
+    @trusted
     def _begin_for_handler(self) -> Any:
         return self._resources.require_database().begin_for_handler()
 

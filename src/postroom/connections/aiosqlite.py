@@ -10,6 +10,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any
 from weakref import WeakKeyDictionary
 
+from postroom.connections.detect import trusted
 from postroom.connections.protocols import AsyncSqliteConnection
 from postroom.connections.sqlite import BATCH, BEGIN, CLOSED, NOT_BEGUN
 from postroom.errors import NoTransaction
@@ -99,4 +100,4 @@ def aiosqlite_transactions(
                     await connection.execute("ROLLBACK")
                 raise
 
-    return begin
+    return trusted(begin)

@@ -13,6 +13,7 @@ from contextlib import AbstractAsyncContextManager, contextmanager, suppress
 from datetime import timedelta
 from typing import TYPE_CHECKING, Any, Protocol
 
+from postroom.connections.detect import trusted
 from postroom.connections.failures.outages import FAILED, FailedTransaction
 from postroom.connections.handlers.session_state import take_change, watch_roles
 from postroom.connections.paramstyle import bind
@@ -137,7 +138,7 @@ def asyncpg_transactions(
     def begin() -> PooledTransaction:
         return PooledTransaction(pools, patience, options)
 
-    return begin
+    return trusted(begin)
 
 
 def _require_pool(pool: object) -> None:

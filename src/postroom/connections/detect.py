@@ -1,6 +1,7 @@
 """Identify the library of a connection or a transaction, without importing it."""
 
 import re
+import sys
 from functools import cache
 from typing import Any, cast
 
@@ -26,13 +27,14 @@ _LIBRARIES = {
 A class belongs to the first that matches.
 """
 SUPPRESSED = "the commit failed, and `begin` suppressed the error; let `begin` raise it"
-CLIENT_PACKAGES = {
-    *("sqlalchemy", "sqlite3", "aiosqlite"),
-    *("psycopg", "psycopg2", "psycopg_pool", "asyncpg"),
-    *("pymysql", "MySQLdb", "aiomysql", "asyncmy", "pyodbc", "pymssql", "aioodbc"),
-}
-"""The packages that only talk to a database."""
-_TRUSTED_PACKAGES = {"postroom", "django", *CLIENT_PACKAGES}
+_TRUSTED = "_postroom_trusted"
+_SQLALCHEMY_FACTORIES = (
+    ("sqlalchemy.engine", "Engine"),
+    ("sqlalchemy.orm", "sessionmaker"),
+    ("sqlalchemy.ext.asyncio", "AsyncEngine"),
+    ("sqlalchemy.ext.asyncio", "async_sessionmaker"),
+)
+"""The classes whose method `begin` raises a failed commit."""
 
 
 def require_release(library: str, found: str, oldest: tuple[int, int]) -> None:
@@ -82,15 +84,19 @@ def client_name(cls: type) -> str:
     return "own" if own and not hasattr(cls, "executemany") else ""
 
 
-def raises_commit_errors(block: object) -> bool:
-    """Return whether this context manager, not yet entered, comes from a trusted package.
+def trusted[B](begin: B) -> B:
+    """Mark a `begin` of Postroom as one that raises a failed commit, and return it."""
+    setattr(begin, _TRUSTED, id(begin))  # not a flag, which `functools.wraps` would copy
+    return begin
+
+
+def raises_commit_errors(begin: object) -> bool:
+    """Return whether `begin` is marked as `trusted`, or is SQLAlchemy's own.
 
     No probe can make a commit fail, so the commits of any other `begin` are looked up afterwards.
     """
-    module = type(block).__module__
-    if module == "contextlib":
-        # `contextmanager` and `asynccontextmanager` only wrap the generator that commits.
-        generator = getattr(block, "gen", None)
-        frame = getattr(generator, "gi_frame", None) or getattr(generator, "ag_frame", None)
-        module = "" if frame is None else frame.f_globals.get("__name__", "")
-    return module.partition(".")[0] in _TRUSTED_PACKAGES
+    function = getattr(begin, "__func__", begin)
+    if getattr(function, _TRUSTED, None) == id(function):
+        return True
+    classes = (getattr(sys.modules.get(path), name, None) for path, name in _SQLALCHEMY_FACTORIES)
+    return any(cls is not None and function is cls.begin for cls in classes)

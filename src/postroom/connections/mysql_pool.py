@@ -15,7 +15,7 @@ from typing import Any, NamedTuple, cast, overload
 
 from postroom.connections import mysql
 from postroom.connections.at_once import AtOnce
-from postroom.connections.detect import unwrapped
+from postroom.connections.detect import trusted, unwrapped
 from postroom.connections.failures.mysql_errors import LOST
 from postroom.connections.failures.outages import mysql_number, wrong_server
 from postroom.connections.handlers.session_state import take_change, watch_queries
@@ -167,7 +167,7 @@ def mysql_transactions(connect: Callable[[], Any]) -> MysqlTransactions[Any]:
     """
     if not callable(connect) or mysql.is_driver(connect):
         raise SettingsError(f"mysql_transactions got a {type(connect).__name__}; pass {_EXAMPLE}")
-    return MysqlTransactions(connect)
+    return trusted(MysqlTransactions(connect))
 
 
 async def _begin(connection: Any) -> Any:

@@ -9,6 +9,7 @@ from contextlib import (
 )
 from typing import Any, Protocol, cast, overload
 
+from postroom.connections.detect import trusted
 from postroom.connections.failures.outages import FAILED, FailedTransaction
 from postroom.connections.paramstyle import bind
 from postroom.connections.protocols import AsyncPsycopgConnection, PsycopgConnection
@@ -128,7 +129,7 @@ def psycopg_transactions(pool: Any) -> Callable[[], Any]:
             else _transaction(pool, checkout)
         )
 
-    return begin
+    return trusted(begin)
 
 
 @contextmanager

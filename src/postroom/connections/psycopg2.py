@@ -4,6 +4,7 @@ from collections.abc import Callable, Iterator
 from contextlib import AbstractContextManager, contextmanager
 from typing import Any, Protocol
 
+from postroom.connections.detect import trusted
 from postroom.connections.failures.outages import FAILED, FailedTransaction, wrong_server
 from postroom.connections.paramstyle import bind
 from postroom.connections.psycopg import IDLE, IN_ERROR, IN_TRANSACTION, UNKNOWN
@@ -99,4 +100,4 @@ def psycopg2_transactions(pool: Psycopg2Pool) -> Callable[[], AbstractContextMan
                 connection.close()  # the pool replaces it
             pool.putconn(connection)
 
-    return begin
+    return trusted(begin)

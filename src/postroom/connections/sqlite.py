@@ -13,7 +13,7 @@ from os import PathLike
 from typing import Any, Literal
 
 from postroom.connections.await_check import is_in_handler
-from postroom.connections.detect import unwrapped
+from postroom.connections.detect import trusted, unwrapped
 from postroom.connections.protocols import SqliteConnection
 from postroom.errors import NoTransaction
 from postroom.process.forks import FileId, Forkable, InheritedTransaction, check, file_id_of
@@ -328,4 +328,4 @@ def sqlite3_transactions(path: str | PathLike[str], **arguments: Any) -> SqliteT
     reused by later transactions in any thread; `close()` closes them. `arguments` are passed to
     `sqlite3.connect`.
     """
-    return SqliteTransactions(path, **arguments)
+    return trusted(SqliteTransactions(path, **arguments))

@@ -232,7 +232,7 @@ class ConsumerOptions:
     options."""
     confirm_commits: bool | None = None
     """Whether each commit is looked up in the database, for a `begin` that may catch errors. By
-    default it is, unless `begin` comes from SQLAlchemy, Django, a database client or Postroom."""
+    default it is, unless `begin` is Postroom's, or that of an engine or a `sessionmaker`."""
     rate_limit: RateLimit | str | None = None
     """How many handlers all its processes together may start, such as `"50/s"`. Set it if the
     handlers call a service with a quota. The limit is a token bucket in the consumer's database.

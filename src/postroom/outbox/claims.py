@@ -123,12 +123,11 @@ async def _claim_again(
     unique: Unique,
 ) -> bool:
     """Pass a running call's claims to the one call that it defers with its own value."""
-    *wider, (own, is_separate) = unique.scopes(message)
+    own, _ = unique.scopes(message)[-1]
     if not await claim(f"{own} after {message.headers.get(CAUSATION)}"):
         return False
-    for scope in [wider[-1][0], own] if is_separate is False else [own]:
-        await unclaim(scope)
-        await claim(scope)
+    await unclaim(own)
+    await claim(own)
     return True
 
 

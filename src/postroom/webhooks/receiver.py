@@ -119,14 +119,12 @@ class WebhookReceiver:
 
     async def _store(self, message: Message, *, awaited: bool) -> Reply:
         consumer = bound_consumer(self._app, self.consumer)
-        must_confirm = consumer.confirm_commits
+        if (must_confirm := consumer.confirm_commits) is None:
+            must_confirm = not raises_commit_errors(consumer.begin)
         deduplication = Deduplication(by_body=not getattr(self._verifier, "unique_ids", True))
 
         async def transact() -> int | None:
-            nonlocal must_confirm
             block: Any = consumer.begin()
-            if must_confirm is None:
-                must_confirm = not raises_commit_errors(block)
             async with block if awaited else Awaited(block) as connection:
                 transaction = join_async(connection) if awaited else join(connection)
                 await transaction.require(consumer.store.name)

@@ -13,7 +13,7 @@ from postroom._internal.logs import get_logger
 from postroom._internal.sensitive_errors import hide_text
 from postroom.connections import mysql, psycopg, psycopg2
 from postroom.connections.at_once import at_once
-from postroom.connections.detect import unwrapped
+from postroom.connections.detect import trusted, unwrapped
 from postroom.connections.django.databases import other_databases_joined
 from postroom.connections.django.scope import (
     NothingUncommitted,
@@ -247,7 +247,7 @@ def django_transactions(using: str = "default") -> Callable[[], AbstractContextM
         finally:
             recycle_connections(after_handler=True)
 
-    return with_call_scope(begin, call_sessions)
+    return with_call_scope(trusted(begin), call_sessions)
 
 
 def _others(connection: Any) -> AbstractContextManager[None]:

@@ -96,8 +96,9 @@ class Executor:
                 "make them all sync or all async, because they share one `begin`"
             )
         self.options = options
-        self.must_confirm = options.confirm_commits is True
-        """Whether `begin` may hide a failed commit; known after the first transaction."""
+        confirm = options.confirm_commits
+        self.must_confirm = not raises_commit_errors(options.begin) if confirm is None else confirm
+        """Whether `begin` may hide a failed commit."""
         self.store_driver = options.store.name
         self.committing_handlers: set[str] = set()
         """The names of the handlers that have committed or rolled back; they get a savepoint."""
@@ -233,9 +234,6 @@ class Executor:
 
     def _begin(self, job: Job) -> AbstractAsyncContextManager[Any]:
         block: Any = self.options.begin()
-        may_be_trusted = self.options.confirm_commits is None and not self.must_confirm
-        if may_be_trusted and not raises_commit_errors(block):
-            self.must_confirm = True
         if isinstance(job, TaskJob):
             if hasattr(block, "__aenter__"):
                 return cast("AbstractAsyncContextManager[Any]", block)

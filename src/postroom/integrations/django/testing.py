@@ -18,6 +18,7 @@ from django.test import TestCase
 from postroom.checks import sends
 from postroom.codecs import decode
 from postroom.codecs.unique import debounce_name
+from postroom.connections.detect import trusted
 from postroom.connections.handlers.call_scope import CallScope, with_call_scope
 from postroom.consumer import Consumer, ParkGaps, Result
 from postroom.consumer.derived import subscribes_to
@@ -315,7 +316,7 @@ def _on_test_connections(
     postroom = get_postroom(consumer.using)
     options = {one.name: getattr(consumer, one.name) for one in fields(ConsumerOptions)}
     options["routes"] = consumer.routes or postroom.routes
-    options["begin"] = with_call_scope(begin, call_sessions)
+    options["begin"] = with_call_scope(trusted(begin), call_sessions)
     if immediate:
         options["mode"] = "direct" if isinstance(consumer.versions, ParkGaps) else "broker"
         options["broker"] = DEFAULT_BROKER

@@ -8,6 +8,7 @@ from typing import Any
 from flask import Flask, current_app
 from flask_sqlalchemy import SQLAlchemy
 
+from postroom.connections.detect import trusted
 from postroom.connections.handlers.call_scope import CallScope, with_call_scope
 from postroom.connections.sqlalchemy.handler_scope import call_sessions, handler_transaction
 
@@ -24,7 +25,7 @@ def transactions(app: Flask, db: SQLAlchemy) -> Callable[[], AbstractContextMana
             session.info[_CONTEXT_IS_USED] = False
             yield session
 
-    return with_call_scope(begin, partial(_call, app, db))
+    return with_call_scope(trusted(begin), partial(_call, app, db))
 
 
 @contextmanager

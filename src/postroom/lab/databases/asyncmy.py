@@ -10,6 +10,7 @@ from typing import Any
 import asyncmy
 
 from postroom.connections import mysql_transactions
+from postroom.connections.detect import trusted
 from postroom.lab.async_helpers import LoopThread
 from postroom.lab.databases.base import HandlerClient, Rows
 from postroom.lab.databases.mysql_client import (
@@ -75,7 +76,7 @@ async def asyncmy_handler_client(hosts: Hosts) -> AsyncIterator[HandlerClient]:
                 yield connection
 
     try:
-        yield HandlerClient("asyncmy", begin, _run)
+        yield HandlerClient("asyncmy", trusted(begin), _run)
     finally:
         for one in transactions:
             one.close()

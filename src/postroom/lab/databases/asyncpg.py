@@ -15,6 +15,7 @@ from typing import Any
 import asyncpg
 
 from postroom.connections.asyncpg import PooledTransaction, Pools
+from postroom.connections.detect import trusted
 from postroom.errors import NoTransaction
 from postroom.lab.async_helpers import LoopThread
 from postroom.lab.databases.base import HandlerClient, Rows, ShopConnection
@@ -130,7 +131,7 @@ async def asyncpg_handler_client(url: str, local: str) -> AsyncIterator[HandlerC
     )
     begin = partial(_TransactionWithSettings, Pools(pool), local)
     try:
-        yield HandlerClient("asyncpg", begin, _run)
+        yield HandlerClient("asyncpg", trusted(begin), _run)
     finally:
         pool.terminate()
 

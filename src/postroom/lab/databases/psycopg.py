@@ -12,6 +12,7 @@ import psycopg
 from psycopg_pool import ConnectionPool
 
 from postroom.connections import psycopg_transactions
+from postroom.connections.detect import trusted
 from postroom.errors import NoTransaction
 from postroom.lab.databases.base import HandlerClient, Rows, ShopConnection
 from postroom.lab.errors import ConstraintViolation, Unavailable
@@ -99,7 +100,7 @@ async def psycopg_handler_client(url: str, local: str) -> AsyncIterator[HandlerC
             yield connection
 
     try:
-        yield HandlerClient("psycopg", begin, _run)
+        yield HandlerClient("psycopg", trusted(begin), _run)
     finally:
         pool.close(timeout=CONNECT_TIMEOUT)
 

@@ -8,6 +8,7 @@ from typing import Any
 import pymysql
 
 from postroom.connections import mysql_transactions
+from postroom.connections.detect import trusted
 from postroom.lab.databases.base import HandlerClient, Rows
 from postroom.lab.databases.mysql_client import STATEMENT_TIMEOUT, Hosts, dialect
 from postroom.message import Message
@@ -50,7 +51,7 @@ async def pymysql_handler_client(hosts: Hosts) -> AsyncIterator[HandlerClient]:
             yield connection
 
     try:
-        yield HandlerClient("pymysql", begin, _run)
+        yield HandlerClient("pymysql", trusted(begin), _run)
     finally:
         for one in transactions:
             one.close()

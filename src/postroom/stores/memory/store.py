@@ -7,6 +7,7 @@ from dataclasses import replace
 from datetime import datetime, timedelta
 
 from postroom._internal.clock import Clock, SystemClock, span_micros, to_micros
+from postroom.connections.detect import trusted
 from postroom.diagnostics import Problem
 from postroom.message import Entry, Message, State
 from postroom.store import (
@@ -127,6 +128,7 @@ class MemoryStore(MemoryBrowsing):
 
     # In the caller's transaction
 
+    @trusted
     def begin(self) -> MemoryTransaction:
         """Return a transaction for `with` or `async with`; entering it waits for earlier ones."""
         return MemoryTransaction(

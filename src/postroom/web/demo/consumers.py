@@ -5,6 +5,7 @@ from collections.abc import Callable
 from contextlib import AbstractContextManager
 from datetime import UTC, datetime, timedelta
 
+from postroom.connections.detect import trusted
 from postroom.consumer import Consumer, Context
 from postroom.policies.retry import Backoff, RetryPolicy
 from postroom.store import Store
@@ -29,7 +30,7 @@ def billing_consumer(store: Store, begin: Begin, faults: Faults) -> Consumer:
 
     billing = Consumer(
         "billing",
-        begin=begin_after_delay,
+        begin=trusted(begin_after_delay),
         store=store,
         on_dead="park",
         retry=RetryPolicy(
