@@ -309,3 +309,18 @@ def test_dev_without_its_extras_prepares_all_databases(tenants):
         assert running.kill() == 1
     assert "postroom[web]" in running.output
     assert "postroom[reload]" in running.output
+
+
+@pytest.mark.soak
+def test_a_time_limit_supervises_the_consumers_of_many_outboxes(tenants):
+    discover(tenants, "bolt")
+    put("bolt", 3)
+    limited = SIGN_UP.replace('paid"', 'paid", time_limit="1h"')
+    (tenants.path / "tenants.py").write_text(TENANTS + limited)
+
+    with service(tenants, "run tenants:billing --listen 127.0.0.1:0") as running:
+        assert len(running.ready_workers()) == 1
+        handled = r'handled_total\{.*outbox="bolt".*\} 3'
+        running.until(lambda: re.search(handled, running.get("/metrics")[1]))
+
+        assert running.stop() == 0

@@ -3,7 +3,6 @@
 import asyncio
 import logging
 import os
-import socket
 import subprocess
 import threading
 import time
@@ -27,9 +26,6 @@ if "INSTRUMENTED" in os.environ:
     import instrumentation  # noqa: F401
 if "GAUGE" in os.environ:
     Gauge("answer", "A constant.").set_function(lambda: 42)
-if "BINDS" in os.environ:
-    listener = socket.socket(socket.AF_UNIX)
-    listener.bind(f"\0{os.environ['BINDS']}")
 
 
 def note(name, value=None):

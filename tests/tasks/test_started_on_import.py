@@ -1,5 +1,6 @@
-"""A plain `run` with a time limit does not repeat what the application starts on import."""
+"""A plain `run` with a time limit keeps nothing in its supervisor that the import has started."""
 
+import json
 import os
 import signal
 import subprocess
@@ -7,7 +8,6 @@ import sys
 from contextlib import contextmanager
 from pathlib import Path
 
-import psutil
 import pytest
 
 from tests.support.running_tasks import defer
@@ -17,8 +17,7 @@ from tests.support.waiting import until
 pytestmark = [on_linux, pytest.mark.soak, pytest.mark.timeout(300)]
 
 HEAD = """
-import atexit, fcntl, multiprocessing, os, signal, socket, subprocess, threading, time
-from concurrent import futures
+import fcntl, multiprocessing, os, signal, socket, subprocess, threading, time
 from postroom import Postroom, RetryPolicy, worker_lifespan
 
 def note(name, value=None):
@@ -66,37 +65,18 @@ def hang(_name: str):
     note("forked", child.pid)
     threading.Event().wait()
 """
-THREAD = "threading.Thread(target=time.sleep, args=(600,), daemon=True).start()"
-EFFECTS = {
-    "thread": THREAD,
-    "timer": "timer = threading.Timer(600, print); timer.daemon = True; timer.start()",
-    "metrics": "import prometheus_client; prometheus_client.start_http_server(0, '127.0.0.1')",
-    "port": "server = socket.create_server(('127.0.0.1', 0))",
-    "flock": "lock = open('lock', 'w'); fcntl.flock(lock, fcntl.LOCK_EX)",
-    "lockf": "lock = open('lock', 'w'); fcntl.lockf(lock, fcntl.LOCK_EX)",
-    "alarm": "signal.signal(signal.SIGALRM, print); signal.alarm(600)",
-    "busy pool": "pool = futures.ThreadPoolExecutor(); pool.submit(threading.Event().wait, 600)",
-    "program": "atexit.register(subprocess.Popen(['sleep', '600']).kill)",
-    "process": "multiprocessing.Process(target=time.sleep, args=(600,), daemon=True).start()",
-}
-HARMLESS = """
-import logging.handlers, queue, sentry_sdk
-from opentelemetry.sdk.trace.export import BatchSpanProcessor, ConsoleSpanExporter
-
-class Discard(sentry_sdk.transport.Transport):
-    def capture_envelope(self, envelope): ...
-
-sentry_sdk.init("http://key@127.0.0.1/1", transport=Discard, auto_enabling_integrations=False)
-sentry_sdk.get_client().monitor.is_healthy()
-spans = BatchSpanProcessor(ConsoleSpanExporter())
-logging.handlers.QueueListener(queue.Queue()).start()
-signal.signal(signal.SIGTERM, print)
-pool = futures.ThreadPoolExecutor()
-pool.submit(int).result()
-subprocess.run(["true"])
-pair = socket.socketpair()
-with app.begin() as session:
-    session.connection().exec_driver_sql("create table if not exists invoice (n integer)")
+EFFECTS = """
+threading.Thread(target=time.sleep, args=(600,), daemon=True).start()
+server = socket.socket(socket.AF_UNIX)
+server.bind(f"\\0{os.getcwd()}")
+lock = open("lock", "w")
+fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
+"""
+PROGRAMS = """
+note("programs", subprocess.Popen(["sleep", "600"]).pid)
+child = multiprocessing.get_context("fork").Process(target=time.sleep, args=(600,), daemon=True)
+child.start()
+note("programs", child.pid)
 """
 RUN = "-m postroom --app shop:app run"
 
@@ -117,9 +97,10 @@ def write_django_project():
 
 
 @contextmanager
-def running(on_import, command=RUN, framework=PLAIN):
+def running(on_import, command=RUN, framework=PLAIN, wrapper=()):
     Path("shop.py").write_text(f"{HEAD}{framework}{on_import}\n{TASKS}")
-    with subprocess.Popen([sys.executable, *command.split()], start_new_session=True) as process:
+    arguments = [*wrapper, sys.executable, *command.split()]
+    with subprocess.Popen(arguments, start_new_session=True) as process:
         try:
             yield process
         finally:
@@ -128,55 +109,67 @@ def running(on_import, command=RUN, framework=PLAIN):
 
 
 @pytest.mark.usefixtures("producer")
-@pytest.mark.parametrize("effect", EFFECTS)
-async def test_the_application_is_imported_once(effect, capfd):
-    with running(EFFECTS[effect]) as process:
-        await until(lambda: pids("workers"))
-
-    assert pids("imports") == pids("workers") == [str(process.pid)]
-    assert "this process runs the handlers itself" in capfd.readouterr().err
-
-
-@pytest.mark.usefixtures("producer")
-@pytest.mark.parametrize("on_import", ["", THREAD], ids=["nothing", "thread"])
 @pytest.mark.parametrize(
     ("command", "framework"),
     [
+        (RUN, PLAIN),
         ("manage.py postroom run", DJANGO),
         ("-m flask postroom run", FLASK),
         ("-m flask --app shop postroom run", FLASK),
     ],
-    ids=["django", "flask", "flask-app"],
+    ids=["plain", "django", "flask", "flask-app"],
 )
-async def test_a_framework_is_supervised_unless_it_has_started_a_thread(
-    monkeypatch, command, framework, on_import
+async def test_a_crashed_worker_is_replaced_whatever_its_import_starts(
+    monkeypatch, command, framework
 ):
     monkeypatch.setenv("DJANGO_SETTINGS_MODULE", "settings")
     monkeypatch.setenv("FLASK_APP", "shop")
     write_django_project()
 
-    with running(on_import, command, framework):
-        await until(lambda: pids("workers"))
-
-    assert len(pids("imports")) == (1 if on_import else 2)
-
-
-@pytest.mark.usefixtures("producer")
-async def test_workers_1_replaces_a_crashed_worker_despite_a_thread():
-    with running(THREAD, f"{RUN} --workers 1") as process:
+    with running(EFFECTS, command, framework) as process:
         (worker,) = await until(lambda: pids("workers"))
         os.kill(int(worker), signal.SIGKILL)
         await until(lambda: len(pids("workers")) == 2)
+        process.terminate()
 
+        assert process.wait(120) == 0
     assert pids("imports") == [str(process.pid), *pids("workers")]
 
 
 @pytest.mark.usefixtures("producer")
-async def test_what_serves_only_its_own_process_keeps_the_supervisor():
-    with running(HARMLESS) as process:
-        (worker,) = await until(lambda: pids("workers"))
+async def test_only_the_programs_of_the_first_import_are_ended():
+    shell = ("sh", "-c", 'sleep 600 & echo $! > proxy; exec "$@"', "sh")
 
-    assert worker != str(process.pid)
+    with running(PROGRAMS, wrapper=shell):
+        await until(lambda: pids("workers"))
+
+        assert [is_running(int(pid)) for pid in pids("programs")] == [False, False, True, True]
+        assert is_running(int(pids("proxy")[0]))
+
+
+@pytest.mark.usefixtures("producer")
+async def test_the_alarm_of_the_first_import_does_not_end_the_supervisor():
+    with running(
+        "signal.signal(signal.SIGALRM, lambda *_: None); signal.setitimer(0, 0.05, 0.05)"
+    ) as process:
+        await until(lambda: pids("workers"))
+
+        assert process.poll() is None
+
+
+@pytest.mark.usefixtures("producer")
+async def test_the_supervisor_keeps_the_log_format_and_the_summary(monkeypatch, capfd):
+    monkeypatch.setenv("POSTROOM_LOG__FORMAT", "json")
+
+    with running("", f"{RUN} --json") as process:
+        (worker,) = await until(lambda: pids("workers"))
+        process.terminate()
+        process.wait(120)
+
+    out, err = capfd.readouterr()
+    (started,) = (line for line in err.splitlines() if f"(pid {worker}) started" in line)
+    assert json.loads(started)["level"] == "info"
+    assert (json.loads(out)["consumers"], json.loads(out)["restarts"]) == (["tasks"], 0)
 
 
 @pytest.mark.usefixtures("producer")
@@ -188,32 +181,9 @@ async def test_the_supervisor_forwards_a_signal_that_the_application_handles():
     assert set(pids("reloads")) == {worker} != {str(process.pid)}
 
 
-@pytest.mark.parametrize("effect", ["port", "flock", "blocks the exit"])
-async def test_the_process_replaces_itself_and_leaves_no_child(producer, effect):
-    on_import = [
-        EFFECTS.get(effect, "atexit.register(time.sleep, 600)"),
-        "note('programs', subprocess.Popen(['sleep', '600']).pid)",
-        "atexit.register(note, 'exits')",
-    ]
-    with running("\n".join(on_import)) as process:
+async def test_a_stuck_worker_is_replaced_although_its_import_holds_a_port_and_a_lock(producer):
+    with running(EFFECTS):
         defer(producer, producer.hang, "a")
-        await until(lambda: len(pids("workers")) == 2)
-        children = [child.pid for child in psutil.Process(process.pid).children()]
-        running_children = list(filter(is_running, children))
+        await until(lambda: len(pids("workers")) == 2, within=120)
 
-    assert pids("workers") == pids("imports") == pids("exits") * 2 == [str(process.pid)] * 2
-    assert running_children == [int(pids("programs")[1])]
-
-
-async def test_a_stop_signal_prevents_the_restart(producer):
-    slow_stop = """
-@worker_lifespan
-def stop_during_replacement():
-    yield
-    os.kill(os.getpid(), signal.SIGTERM)
-"""
-    with running(THREAD + slow_stop) as process:
-        defer(producer, producer.hang, "a")
-        await until(lambda: process.poll() is not None)
-
-    assert len(pids("imports")) == 1
+        assert not is_running(int(pids("forked")[0]))

@@ -5,12 +5,12 @@ import json
 import os
 import runpy
 import shutil
+import signal
 import sys
 from collections import Counter
 from contextlib import asynccontextmanager
 from pathlib import Path
 from types import SimpleNamespace
-from uuid import uuid4
 
 import httpx
 import pytest
@@ -125,13 +125,6 @@ async def test_a_stuck_thread_does_not_end_the_relay(start, environ):
         assert shop.worker.stop() == 0
 
 
-async def test_an_application_that_cannot_be_imported_twice_runs_in_one_process(start):
-    async with start(LIMIT="1s", BINDS=uuid4().hex) as shop:
-        shop.defer(shop.tasks.quick)
-
-        assert await until(lambda: pids("quick")) == [str(shop.worker.process.pid)]
-
-
 async def test_a_time_limit_keeps_the_applications_metrics(start):
     address = f"127.0.0.1:{free_port()}"
 
@@ -146,6 +139,24 @@ async def test_a_time_limit_keeps_the_applications_metrics(start):
 
     families = Counter(line.split()[2] for line in lines if line.startswith("# TYPE"))
     assert families["process_resident_memory_bytes"] == max(families.values()) == 1
+
+
+async def test_the_supervisor_answers_for_a_worker_that_crashes_or_freezes(start):
+    async with start(f"{RUN} --listen 127.0.0.1:0", LIMIT="1h") as shop:
+        run, worker = shop.worker, None
+        for _ in range(3):
+            (worker,) = run.ready_workers(without=worker)
+            assert "were restarted" not in run.get("/health")[1]
+            os.kill(worker, signal.SIGKILL)
+        (worker,) = run.ready_workers(without=worker)
+        crashing = json.loads(run.get("/health")[1])
+        os.kill(worker, signal.SIGSTOP)
+        status, frozen = run.get("/health")
+
+        assert run.stop() == 0
+    assert (crashing["status"], "were restarted" in crashing["reasons"][0]) == ("degraded", True)
+    assert (status, f"{worker}): process is frozen" in frozen) == (503, True)
+    assert run.output.count("health: http") == 1
 
 
 async def test_a_process_exits_although_a_logs_lock_stays_held(start):

@@ -70,6 +70,8 @@ Yes = Annotated[bool, typer.Option("--yes", "-y", help="Do not ask for confirmat
 _APP = "postroom.app"
 APP_IS_NAMED = "postroom.app_is_named"
 """A key of `context.meta`: whether the application is known without consumer arguments."""
+ANNOUNCE_HEALTH = "postroom.announce_health"
+"""A key of `context.meta`: a function that takes the place of `announce_health`."""
 _TICK = 1.0
 _COMMAND_LOOP = for_databases()
 _TERMINATING = [kind for kind in signal.Signals if kind.name in {"SIGTERM", "SIGHUP", "SIGBREAK"}]
@@ -414,16 +416,28 @@ async def _monitoring(
         yield
         return
     async with AsyncExitStack() as stack:
-        try:
-            interval = context.params.get("reconcile")
+        interval = context.params.get("reconcile")
+        with suggesting_free_port():
             monitor = Monitor(postroom, *consumers, paths=import_paths(context), reconcile=interval)
             url = await stack.enter_async_context(monitor.running(address))
-        except SettingsError as error:
-            fix = "give --listen a free port, as in 127.0.0.1:8081, or 127.0.0.1:0 for any"
-            raise InvalidUsage(error.reason, fix=fix) from error
         if url is not None:
-            eprint(f"health: {url}/ready, {url}/live, {url}/health and {url}/metrics")
+            context.meta.get(ANNOUNCE_HEALTH, announce_health)(url)
         yield
+
+
+@contextmanager
+def suggesting_free_port() -> Iterator[None]:
+    """Report a failure to serve health as an error in `--listen`."""
+    try:
+        yield
+    except SettingsError as error:
+        fix = "give --listen a free port, as in 127.0.0.1:8081, or 127.0.0.1:0 for any"
+        raise InvalidUsage(error.reason, fix=fix) from error
+
+
+def announce_health(url: str) -> None:
+    """Print where health and metrics are served."""
+    eprint(f"health: {url}/ready, {url}/live, {url}/health and {url}/metrics")
 
 
 @asynccontextmanager

@@ -5,42 +5,40 @@ seconds. If a worker freezes, `/ready` and `/health` fail after 5 seconds, and `
 a worker reaches a limit while two of its old processes still run, it logs a warning and keeps
 working until one of them exits.
 
-A plain `run` also has a supervisor if a handler has a `time_limit`, except with a `memory:` store
-or `--until-empty`. Without it, a process with a stuck thread would exit, and its relay would stop.
-That supervisor serves the worker's own metrics, up to five seconds old. It passes on SIGHUP,
-SIGUSR1 and SIGUSR2 if the import has installed a handler for them.
+With `--workers` or a limit, the supervisor imports the application, because it reports the
+database's status even while no worker runs.
 """
 
 import asyncio
 import math
 import os
 import signal
-import sys
 import time
 from collections import Counter
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
 from datetime import timedelta
 from importlib.util import find_spec
-from pathlib import Path
 from tempfile import TemporaryDirectory
 
 from postroom._internal.logs import get_logger
-from postroom._internal.tasks import task_group, unless_stopped, wait_at_most
+from postroom._internal.tasks import task_group, unless_stopped
 from postroom.broker import with_defaults
+from postroom.cli.counters import EventCounter
 from postroom.cli.exit_codes import CommandFailed, Exit, InvalidUsage
+from postroom.cli.run_summary import run_counts
 from postroom.cli.worker_process import Launcher, Process, WorkerProcess
 from postroom.consumer import Consumer
 from postroom.consumer.derived import introduce_consumer
 from postroom.drivers import MEMORY
 from postroom.events import Observer
-from postroom.observe.health import Report
-from postroom.observe.metrics import WORKER_REGISTRY, EventMetrics
+from postroom.observe.health import Health, Report
+from postroom.observe.metrics import EventMetrics
 from postroom.operations.members import AnyApp, AnyConsumer, outboxes_of
 from postroom.operations.status.monitor import configured_meter_provider
 from postroom.outboxes.outboxes import sample_of
 from postroom.policies.retry import Backoff
-from postroom.process.replacement import SHUTDOWN, replacement_reason
+from postroom.process.replacement import SHUTDOWN
 
 _LOG = get_logger("postroom.supervisor")
 _METRICS_DIRECTORY = "PROMETHEUS_MULTIPROC_DIR"
@@ -73,19 +71,22 @@ _ORDER_FIXES = {
 }
 
 
-class CannotStart(CommandFailed):
-    """A worker has failed before any was ready."""
-
-
 class Supervisor:
     """Restarts every worker that exits or asks for its replacement, until `stop` is set."""
 
     def __init__(
-        self, launcher: Launcher, stop: asyncio.Event, grace: timedelta | None, *, overlap: bool
+        self,
+        launcher: Launcher,
+        stop: asyncio.Event,
+        grace: timedelta | None,
+        health: Health,
+        *,
+        overlap: bool,
     ) -> None:
         """With `overlap`, a replacement starts while its predecessor finishes its handlers."""
-        self.counts = Counter[str](restarts=0, replacements=0)
-        """These two, and the sums of what the ended workers last reported."""
+        self._health = health
+        self.counts = Counter[str](**run_counts(EventCounter()), restarts=0, replacements=0)
+        """The last two, and the sums of what the ended workers last reported."""
         self._launcher = launcher
         self._stop = stop
         self._timeout = None if grace is None else grace.total_seconds() + SHUTDOWN
@@ -95,25 +96,27 @@ class Supervisor:
         self._was_ready = False
         self._failures: list[CommandFailed] = []
 
-    async def run(self, count: int, on_restart: Callable[[], None]) -> None:
+    async def run(self, count: int) -> None:
         """Run that many workers; raises CommandFailed if they cannot start or stop."""
-        if self._launcher.is_implicit and sys.platform != "win32":
-            for kind in (signal.SIGHUP, signal.SIGUSR1, signal.SIGUSR2):
-                if callable(signal.getsignal(kind)):
-                    signal.signal(kind, self._forward)
-        async with task_group() as group:
-            for number in range(1, count + 1):
-                group.create_task(self._keep_running(number, group, on_restart))
+        with self._health.including(self._reports):
+            async with task_group() as group:
+                for number in range(1, count + 1):
+                    group.create_task(self._keep_running(number, group))
         if self._failures:
             raise self._failures[0]
 
-    def _forward(self, number: int, _frame: object) -> None:
-        """The application's signal handler belongs in the process that runs its messages."""
+    def health_url(self) -> str | None:
+        """Return where a running worker serves its health, if one does."""
+        running = (one for one in self._workers.values() if one.process.returncode is None)
+        return next((worker.health_url for worker in running), None)
+
+    def forward(self, number: int, _frame: object) -> None:
+        """Pass a signal on to the workers."""
         for worker in self._workers.values():
             if worker.last_report is not None:  # until then, the signal could end it
                 worker.send_signal(number)
 
-    def reports(self) -> Mapping[str, Report]:
+    def _reports(self) -> Mapping[str, Report]:
         """Return the health of the workers, by name."""
         workers = self._workers.copy()
         return {
@@ -130,9 +133,7 @@ class Supervisor:
             return Report(parts={"process": ()}, stopping=False, live=True, warnings=warnings)
         return worker.report()
 
-    async def _keep_running(
-        self, number: int, group: asyncio.TaskGroup, on_restart: Callable[[], None]
-    ) -> None:
+    async def _keep_running(self, number: int, group: asyncio.TaskGroup) -> None:
         crashes = 0
         runs: set[asyncio.Task[None]] = set()
         processes: list[Process] = []
@@ -164,13 +165,13 @@ class Supervisor:
                 code = worker.process.returncode
                 exit_code = Exit(code) if code in _START_ERRORS else Exit.BUG
                 reason = f"the workers cannot start: {ending}"
-                self._failures.append(CannotStart(exit_code, reason, fix="see its error above"))
+                self._failures.append(CommandFailed(exit_code, reason, fix="see its error above"))
                 self._stop.set()
                 return
             crashes = crashes + 1 if uptime < _STABLE else 1
             delay = _RESTART.delay(crashes).total_seconds()
             _LOG.warning("%s; restarting it in %.1f s", ending, delay)
-            on_restart()
+            self._health.note_restart()
             await self._wait(delay, "restarts")
 
     async def _wait(self, seconds: float, counter: str) -> None:
@@ -252,6 +253,17 @@ def require_shareable(host: AnyApp, consumers: Sequence[AnyConsumer], *, unorder
             )
 
 
+def is_shareable(
+    host: AnyApp, consumers: Sequence[AnyConsumer], *, unordered: bool = False
+) -> bool:
+    """Return whether a replacement may start while its predecessor still runs."""
+    try:
+        require_shareable(host, consumers, unordered=unordered)
+    except InvalidUsage:
+        return False
+    return True
+
+
 @contextmanager
 def sharing_metrics(launcher: Launcher) -> Iterator[None]:
     """Let the workers count in files, which outlive them and which `/metrics` adds up."""
@@ -262,8 +274,6 @@ def sharing_metrics(launcher: Launcher) -> Iterator[None]:
     # Windows does not delete a file that this process has mapped.
     with TemporaryDirectory(prefix="postroom-metrics-", ignore_cleanup_errors=True) as directory:
         launcher.environ[_METRICS_DIRECTORY] = os.environ[_METRICS_DIRECTORY] = directory
-        if launcher.is_implicit:
-            Path(directory, WORKER_REGISTRY).touch()
         try:
             yield
         finally:
@@ -277,17 +287,6 @@ def worker_metrics() -> list[Observer]:
     from postroom.observe.prometheus import PrometheusExporter  # noqa: PLC0415 - an extra
 
     return [EventMetrics(PrometheusExporter(dict, None, private=True))]
-
-
-async def export_registry(stop: asyncio.Event) -> None:
-    """In the only worker, pass on what multiprocess mode would lose, such as custom collectors."""
-    file = Path(os.environ.get(_METRICS_DIRECTORY, ""), WORKER_REGISTRY)
-    if _shares_metrics() and file.exists() and not configured_meter_provider():  # noqa: ASYNC240
-        from postroom.observe.prometheus import write_registry  # noqa: PLC0415 - an extra
-
-        while not stop.is_set() and replacement_reason() is None:
-            write_registry(file)
-            await wait_at_most(stop.wait(), _EXPORT_INTERVAL)
 
 
 def _shares_metrics() -> bool:

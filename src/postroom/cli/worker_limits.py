@@ -53,7 +53,7 @@ class WorkerLimits:
         """Return what starts the replacements; None without a limit, or where none can be."""
         if self.option is not None:
             with suppress(InvalidUsage):
-                return Launcher(self.option)
+                return Launcher.repeating(self.option)
         return None
 
     def observers(self, parent: Parent | None = None) -> list[events.Observer]:

@@ -19,7 +19,7 @@ from postroom._internal.tasks import wait_at_most
 from postroom.cli import windows
 from postroom.cli.exit_codes import InvalidUsage
 from postroom.observe.health import Health, Report
-from postroom.process import signals
+from postroom.process import programs, signals
 
 if sys.platform == "win32":
     Process = windows.Process
@@ -28,7 +28,6 @@ else:
 
 _VARIABLE = "_POSTROOM_WORKER"
 """Marks a worker; its value is the arguments of `Parent` as JSON."""
-_RESTARTED = "_POSTROOM_RESTARTED"
 _INTERVAL = 0.25
 """Seconds between two heartbeats."""
 _NOT_READY_AFTER = 5.0
@@ -52,26 +51,21 @@ def is_command_line() -> bool:
 class Launcher:
     """Starts workers. Create it before the application's import can change the environment."""
 
-    def __init__(self, argument: str) -> None:
-        """Refuse unless this process's command line has the `argument` that asks for workers."""
+    def __init__(self, arguments: Sequence[str]) -> None:
+        """Take the arguments of the workers' interpreter."""
+        self.arguments = arguments
+        self.environ = dict(os.environ)
+        self.directory = Path.cwd()
+        self.inherited_children = programs.of_process()
+        """As after `proxy & exec postroom run` in a shell."""
+
+    @classmethod
+    def repeating(cls, argument: str) -> Self:
+        """Repeat this process's command line, if that has the `argument` that asks for workers."""
         if all(word.partition("=")[0] != argument for word in sys.orig_argv):
             reason = f"`{argument}` repeats the command line of this process, which is another one"
             raise InvalidUsage(reason, fix="run it from a shell or as a subprocess")
-        self.environ = dict(os.environ)
-        self.is_implicit = False
-        """Whether the user has asked for one process, and so expects the metrics of one."""
-        self._directory = Path.cwd()
-
-    def restart(self, *, may_supervise: bool = False) -> None:
-        """Run the command again in this process; not on Windows."""
-        os.chdir(self._directory)
-        environ = {**self.environ, _RESTARTED: "" if may_supervise else str(os.getpid())}
-        os.execve(sys.executable, [sys.executable, *sys.orig_argv[1:]], environ)  # noqa: S606
-
-    @property
-    def has_restarted(self) -> bool:
-        """Whether this process comes from a `restart` that rules out a supervisor."""
-        return self.environ.get(_RESTARTED) == str(os.getpid())
+        return cls(sys.orig_argv[1:])
 
     @asynccontextmanager
     async def started(
@@ -107,12 +101,12 @@ class Launcher:
             requests_writer.close()
 
     async def _start(self, parent: str, sockets: Sequence[int]) -> Process:
-        command = [sys.executable, *sys.orig_argv[1:]]
+        command = [sys.executable, *self.arguments]
         environ = {**self.environ, _VARIABLE: parent}
         if sys.platform == "win32":
-            return Process(command, self._directory, environ, sockets)
+            return Process(command, self.directory, environ, sockets)
         return await asyncio.create_subprocess_exec(
-            *command, cwd=self._directory, env=environ, pass_fds=sockets
+            *command, cwd=self.directory, env=environ, pass_fds=sockets
         )
 
 
@@ -131,6 +125,7 @@ class WorkerProcess:
         self.counts: Mapping[str, int] = {}
         self.last_report: Report | None = None
         self.was_ready = False
+        self.health_url: str | None = None
         self.is_replaced = asyncio.Event()
         """Set once it has asked for its replacement, and so takes no new work."""
         self._reported_at = 0.0
@@ -143,10 +138,14 @@ class WorkerProcess:
             self.was_ready |= self.last_report.ready
 
     async def read_requests(self, reader: asyncio.StreamReader) -> None:
-        """Note its requests for a replacement, and kill it if it misses their deadline."""
+        """Note its URL and its requests for a replacement; kill it if it misses their deadline."""
         async for line in _lines(reader):
+            request = json.loads(line)
+            if "health_url" in request:
+                self.health_url = request["health_url"]
+                continue
             self.is_replaced.set()
-            if (timeout := json.loads(line)) is not None:
+            if (timeout := request["exits_within"]) is not None:
                 # Its own timer needs the GIL, which the thread that hangs may hold.
                 loop = asyncio.get_running_loop()
                 loop.call_later(timeout + _KILL_MARGIN, self.kill)
@@ -209,12 +208,12 @@ class Parent:
     """The process that has started this worker."""
 
     def __init__(
-        self, pid: int, descriptor: int, options: Mapping[str, Any], requests: int | None = None
+        self, pid: int, descriptor: int, options: Mapping[str, Any], requests: int
     ) -> None:
-        """Make this process die with the parent; one from before an upgrade takes no `requests`."""
+        """Make this process die with the parent."""
         self.options = options
         self._socket = _inherited_socket(descriptor)
-        self._requests = None if requests is None else _inherited_socket(requests)
+        self._requests = _inherited_socket(requests)
         _die_with_parent()
         threading.Thread(
             target=self._watch, args=(pid,), name="postroom-parent-watch", daemon=True
@@ -224,7 +223,7 @@ class Parent:
         """Die when the parent ends; a graceful stop would wait for a handler that hangs."""
         if sys.platform == "win32":
             with suppress(OSError):  # the parent's end has closed
-                while self._requests is not None and _is_running(pid):
+                while _is_running(pid):
                     readable, _, _ = select.select([self._requests], [], [], _INTERVAL)
                     if readable:
                         if not self._requests.recv(1):
@@ -254,9 +253,15 @@ class Parent:
 
     def announce_replacement(self, timeout: float | None) -> None:
         """Ask for a new worker, and to be killed after `timeout` seconds; call it in any thread."""
-        if self._requests is not None:
-            with suppress(OSError):  # the parent has ended, and so will this process
-                self._requests.sendall(json.dumps(timeout).encode() + b"\n")
+        self._send(exits_within=timeout)
+
+    def announce_health(self, url: str) -> None:
+        """Tell the parent where this worker serves its health and metrics."""
+        self._send(health_url=url)
+
+    def _send(self, **request: object) -> None:
+        with suppress(OSError):  # the parent has ended, and so will this process
+            self._requests.sendall(json.dumps(request).encode() + b"\n")
 
     @asynccontextmanager
     async def reporting(

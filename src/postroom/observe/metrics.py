@@ -44,8 +44,6 @@ class Metric:
 
 Gauges = Mapping[Metric, Mapping[Labels, float]]
 
-WORKER_REGISTRY = "worker.prom"
-"""The file with the metrics of a plain `run`'s only worker, in the multiprocess folder."""
 BUCKETS = (0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0, 10.0, 30.0, 60.0, 300.0, 1800.0)
 """The upper bounds of the histograms' buckets, in seconds."""
 

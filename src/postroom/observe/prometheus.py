@@ -1,7 +1,6 @@
 """Export the metrics through `prometheus-client` (extra `prometheus`)."""
 
 import os
-import re
 from bisect import bisect_right
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import ExitStack, closing, contextmanager, suppress
@@ -17,26 +16,21 @@ from prometheus_client import (
     Counter,
     Histogram,
     generate_latest,
-    write_to_textfile,
 )
 from prometheus_client.core import GaugeMetricFamily
 from prometheus_client.core import Metric as Family
 from prometheus_client.multiprocess import MultiProcessCollector, mark_process_dead
 from prometheus_client.registry import Collector
 
-from postroom._internal.logs import get_logger
 from postroom.errors import SettingsError
 from postroom.observe.metrics import (
     BUCKETS,
     METRICS,
     OUTBOX,
-    WORKER_REGISTRY,
     Gauges,
     Labels,
     Metric,
 )
-
-_log = get_logger("postroom")
 
 
 class PrometheusExporter:
@@ -82,20 +76,7 @@ class PrometheusExporter:
         registry = CollectorRegistry()
         workers(registry)
         registry.register(self._gauges)
-        file = Path(os.environ["PROMETHEUS_MULTIPROC_DIR"], WORKER_REGISTRY)
-        of_worker = file.read_bytes() if file.exists() else b""
-        # A metric must appear once, and only the worker's own registry has its right value.
-        families = re.split(rb"(?m)^(?=# HELP )", generate_latest(registry))[1:]
-        others = (text for text in families if b"# HELP %s " % text.split(b" ")[2] not in of_worker)
-        return b"".join(others) + of_worker
-
-
-def write_registry(file: Path) -> None:
-    """Replace the file with the default registry's metrics."""
-    try:
-        write_to_textfile(str(file), REGISTRY)
-    except Exception:  # noqa: BLE001 - a collector of the application must not end the worker
-        _log.exception("the application's metrics cannot be exported")
+        return generate_latest(registry)
 
 
 def forget_process(pid: int) -> None:

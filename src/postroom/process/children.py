@@ -9,8 +9,7 @@ import signal
 import threading
 import time
 from collections.abc import Iterator
-from contextlib import contextmanager, suppress
-from pathlib import Path
+from contextlib import contextmanager
 
 _INTERVAL = 0.25
 _workers: list[int] = []
@@ -26,22 +25,6 @@ def ending_children() -> Iterator[None]:
         yield
     finally:
         _workers.remove(pid)
-
-
-def kill_forked_children() -> None:
-    """Call it before `exec`, which the children do not notice; only Linux lists them."""
-    for listing in Path("/proc/self/task").glob("*/children"):
-        with suppress(OSError):  # the thread has ended
-            for pid in map(int, listing.read_text().split()):
-                _kill_if_forked(pid)
-
-
-def _kill_if_forked(pid: int) -> None:
-    with suppress(OSError):  # it has ended
-        command = Path(f"/proc/{pid}/cmdline").read_bytes()
-        if command == Path("/proc/self/cmdline").read_bytes() and os.getsid(pid) == os.getsid(0):
-            os.kill(pid, signal.SIGKILL)
-            os.waitpid(pid, 0)
 
 
 def _watch_in_child() -> None:

@@ -6,14 +6,12 @@ a lock held, so that the event loop or logging is blocked for seven seconds, the
 once, and its other handlers run again as after a crash.
 
 A process whose successor cannot start beside it keeps working while other long handlers finish.
-That is so without a supervisor, where `/live` then fails before the exit, and for `run` if the
-import has started something. If the application would be refused several workers, the new process
-also starts only after the old one has exited.
+That is so without a supervisor, where `/live` then fails before the exit, and if the
+application would be refused several workers.
 """
 
 import _thread
 import asyncio
-import atexit
 import logging
 import os
 import sys
@@ -64,8 +62,6 @@ class _State:
     is_signalled: bool = False
     is_armed: bool = False
     is_blocked: Callable[[], bool] | None = None
-    restart: Callable[[], object] | None = None
-    """Takes the place of the exit with `EXIT_CODE`."""
     silent_seconds: int = 0
     """Counted, because the time also passes while the whole process is suspended."""
 
@@ -115,11 +111,6 @@ def ends_by_itself() -> bool:
     return _state.owner is not None and _state.owner.ends_by_itself
 
 
-def restarts_itself() -> bool:
-    """Return whether the process executes its command again when it must be replaced."""
-    return _state.restart is not None
-
-
 def replacement_reason() -> str | None:
     """Return why this process must be replaced; None if that was not requested."""
     return _state.reason
@@ -138,22 +129,6 @@ def effective_grace(grace: timedelta | None) -> timedelta | None:
 def note_stop_signal() -> None:
     """Apply `grace` from now on, also if the process was already stopping without a limit."""
     _state.is_signalled = _state.owner is not None
-    _state.restart = None
-
-
-@contextmanager
-def restarting(restart: Callable[[], object]) -> Iterator[None]:
-    """Call `restart` in place of the exit for a replacement, unless a stop signal has arrived."""
-    _state.restart = restart
-    try:
-        yield
-    except SystemExit as end:
-        if end.code == EXIT_CODE and restarts_itself():
-            getattr(atexit, "_run_exitfuncs", bool)()  # `exec` skips them
-            _exit(EXIT_CODE)
-        raise
-    finally:
-        _state.restart = None
 
 
 @contextmanager
@@ -282,9 +257,6 @@ def _exit(code: int, last_line: str = "") -> None:
     with suppress(RuntimeError):  # Python starts no thread during its shutdown
         _thread.start_new_thread(_flush, (last_line,))
         time.sleep(_FLUSH_TIMEOUT)
-    if code == EXIT_CODE and (restart := _state.restart) is not None:
-        with suppress(Exception):  # then a process manager may start it
-            restart()
     os._exit(code)
 
 

@@ -69,7 +69,7 @@ def dev(
         fix = f"give {_HOST}:PORT, or use `postroom console` for other hosts"
         raise InvalidUsage(f"--listen: `dev` listens only on {_HOST}", fix=fix)
     # This process never imports the application, so that it survives errors in it.
-    launcher = Launcher("dev")
+    launcher = Launcher.repeating("dev")
     config = context.ensure_object(GlobalOptions).config or os.environ.get(f"{PREFIX}CONFIG")
     # It owns the console's socket and token, so that the URL stays valid after a restart.
     descriptor, bound, token = None, None, secrets.token_urlsafe(32)

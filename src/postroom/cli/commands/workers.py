@@ -4,13 +4,13 @@ import asyncio
 import sys
 from collections.abc import AsyncIterator, Callable, Sequence
 from contextlib import AbstractAsyncContextManager, asynccontextmanager, nullcontext
+from dataclasses import asdict
 from functools import partial
 from typing import Annotated
 
 import typer
 
 from postroom import events
-from postroom._internal.tasks import in_background
 from postroom.app import Postroom, require_unique_names
 from postroom.app.wiring import runner_of
 from postroom.checks.broker import require_default_broker, uses_default_broker
@@ -18,7 +18,6 @@ from postroom.cli.counters import EventCounter
 from postroom.cli.event_loop import Loop, loop_factory
 from postroom.cli.exit_codes import InvalidUsage
 from postroom.cli.gc_tuning import raised_gc_threshold
-from postroom.cli.import_effects import ImportEffects
 from postroom.cli.loader import IMPORT_CONSUMERS
 from postroom.cli.outbox_runs import (
     consume_outbox,
@@ -39,6 +38,7 @@ from postroom.cli.run_summary import (
 )
 from postroom.cli.run_until import RunUntil
 from postroom.cli.runtime import (
+    ANNOUNCE_HEALTH,
     Json,
     chosen_consumers,
     covers_all,
@@ -53,10 +53,10 @@ from postroom.cli.runtime import (
     warn_of_new_broker,
 )
 from postroom.cli.serving import run_consumers, run_together
+from postroom.cli.single_worker import SingleWorker, handled_signals
 from postroom.cli.supervisor import (
-    CannotStart,
     Supervisor,
-    export_registry,
+    is_shareable,
     require_shareable,
     sharing_metrics,
     worker_metrics,
@@ -73,7 +73,7 @@ from postroom.operations.members import AnyApp, AnyConsumer
 from postroom.outboxes import Outboxes
 from postroom.outboxes.outboxes import sample_of
 from postroom.process.loops import LoopFactory, for_databases
-from postroom.process.replacement import replaceable, restarting
+from postroom.process.replacement import replaceable
 from postroom.process.watchdog import watching_loop
 
 app = typer.Typer()
@@ -86,15 +86,8 @@ _ONLY_RELAY = (
     "note: there are no consumers, so only the relay runs: name them as MODULE:CONSUMER, "
     f"or {IMPORT_CONSUMERS}"
 )
-_NO_SUPERVISOR = (
-    "note: the application's import has left {}, so this process runs the handlers itself: "
-    "start that in a `worker_lifespan` to get a supervisor, which also restarts it after a crash"
-)
-_STARTED_TWICE = (
-    "warning: the application's import has left {}, and the worker for `time_limit` imports it "
-    "again: start that in a `worker_lifespan`, or run `postroom consume` beside `postroom relay`"
-)
-
+_FOR_SUPERVISOR = "127.0.0.1:0"
+"""Where the only worker of a plain `run` serves the pages that its supervisor passes on."""
 _NO_LIMITS = WorkerLimits()
 
 RunConsumers = Annotated[
@@ -158,16 +151,24 @@ def run_command(  # noqa: PLR0913 - one parameter per option
     --workers restarts processes that crash, and --listen covers all of them.
     """
     limits = WorkerLimits.parse(max_messages, max_memory, until_empty=until_empty)
+    if single := SingleWorker.of_this_process():
+        single.supervise(Launcher(paths or ()))
+        return
     if parent := Parent.of_this_process():
-        serve(context, consumers_to_run(context, paths), loop=loop, parent=parent, limits=limits)
+        address = _FOR_SUPERVISOR if health and not (workers or limits.option) else None
+        context.meta[ANNOUNCE_HEALTH] = parent.announce_health
+        consumers = consumers_to_run(context, paths)
+        serve(context, consumers, loop=loop, health=address, parent=parent, limits=limits)
         return
     if workers and until_empty:
         raise InvalidUsage("--workers and --until-empty exclude each other")
     if unordered and not workers:
         raise InvalidUsage("--unordered needs --workers")
     until, results = RunUntil(timeout, until_empty=until_empty), Results[Summary]()
-    launcher = Launcher("--workers") if workers else limits.launcher()
-    own_launcher = Launcher("run") if is_command_line() and "run" in sys.orig_argv else None
+    launcher = Launcher.repeating("--workers") if workers else limits.launcher()
+    own_launcher = (
+        Launcher(sys.orig_argv[1:]) if is_command_line() and "run" in sys.orig_argv else None
+    )
     consumers = consumers_to_run(context, paths)
     if launcher:
         count = workers or 1
@@ -179,8 +180,9 @@ def run_command(  # noqa: PLR0913 - one parameter per option
     elif until_empty:
         factory = _handlers_loop(context, loop)
         done, results = run(_run_until_empty(context, consumers, until, health), factory)
-    elif own_launcher and not own_launcher.has_restarted and _needs_supervisor(context, consumers):
-        done = _supervise_if_possible(context, consumers, own_launcher, health, loop)
+    elif own_launcher and _needs_supervisor(context, consumers):
+        _single_worker(context, consumers, health, as_json=as_json).hand_over(own_launcher)
+        return
     else:
         done = serve(context, consumers, loop=loop, health=health, limits=limits)
     names = [consumer.name for consumer in consumers]
@@ -320,35 +322,21 @@ def _needs_supervisor(context: typer.Context, consumers: Sequence[AnyConsumer]) 
     return any(sample.handlers.time_limits(sample.time_limit) for sample in samples)
 
 
-def _supervise_if_possible(
-    context: typer.Context,
-    consumers: Sequence[AnyConsumer],
-    launcher: Launcher,
-    health: str | None,
-    loop: Loop,
-) -> Summary:
-    """Stay one process if a second import would repeat what the first has started, or fails."""
-    effects = ImportEffects()
-
-    def restart() -> None:
-        effects.end_before_exec()
-        launcher.restart(may_supervise=True)
-
-    if effects.descriptions:
-        started = ", ".join(effects.descriptions)
-        if sys.platform != "win32":
-            eprint(_NO_SUPERVISOR.format(started))
-            with restarting(restart):
-                return serve(context, consumers, loop=loop, health=health)
-        eprint(_STARTED_TWICE.format(started))
-    launcher.is_implicit = True
-    try:
-        return run(_supervise(context, consumers, launcher, workers=1, health=health))
-    except CannotStart:
-        if sys.platform != "win32":
-            eprint("warning: a supervised worker cannot start, so this process runs the handlers")
-            launcher.restart()
-        raise
+def _single_worker(
+    context: typer.Context, consumers: Sequence[AnyConsumer], health: str | None, *, as_json: bool
+) -> SingleWorker:
+    options = global_options(context)
+    settings = options.settings()
+    host = options.app or (Outboxes if settings.has_many_outboxes else Postroom)(settings)
+    return SingleWorker(
+        consumers=[consumer.name for consumer in consumers],
+        grace=None if settings.grace is None else settings.grace.total_seconds(),
+        log=asdict(settings.log),
+        overlap=is_shareable(host, consumers),
+        address=health,
+        as_json=as_json,
+        signals=handled_signals(),
+    )
 
 
 def _relay_loop(context: typer.Context, loop: Loop) -> LoopFactory | None:
@@ -391,11 +379,11 @@ def serve(
     counts, factory = partial(run_counts, counter), _handlers_loop(context, loop)
 
     async def work() -> None:
-        observers = [counter, *(worker_metrics() if parent else ()), *limits.observers(parent)]
+        metrics = worker_metrics() if parent and not health else ()  # or its Monitor counts them
+        observers = [counter, *metrics, *limits.observers(parent)]
         async with (
             _hosting(context, consumers, observers, health) as (host, _),
             parent.reporting(host.health, counts) if parent else nullcontext(),
-            in_background(export_registry) if parent else nullcontext(),
             setup(host),
         ):
             _check_run(host, consumers)
@@ -472,18 +460,14 @@ async def _supervise(
     """Run workers; this process only reads the status, for `/health` and `/metrics`."""
     with sharing_metrics(launcher) if health else nullcontext():
         async with _hosting(context, consumers, (), health) as (host, _):
-            overlap = True
-            try:
+            if workers > 1:
                 require_shareable(host, consumers, unordered=unordered)
-            except InvalidUsage:
-                if workers > 1:
-                    raise
-                overlap = False
-            stop = asyncio.Event()
-            supervisor = Supervisor(launcher, stop, host.settings.grace, overlap=overlap)
-            with stopped_by_signals(stop, host), host.health.including(supervisor.reports):
-                await supervisor.run(workers, host.health.note_restart)
-    return {**run_counts(EventCounter()), **supervisor.counts}
+            overlap = is_shareable(host, consumers, unordered=unordered)
+            stop, grace = asyncio.Event(), host.settings.grace
+            supervisor = Supervisor(launcher, stop, grace, host.health, overlap=overlap)
+            with stopped_by_signals(stop, host):
+                await supervisor.run(workers)
+    return supervisor.counts
 
 
 async def _run_until_empty(

@@ -53,7 +53,6 @@ from postroom.process.replacement import (
     has_standby,
     owns_process,
     request_replacement,
-    restarts_itself,
 )
 from postroom.store.workers import fingerprint
 
@@ -172,8 +171,7 @@ class HandlerStopper:
             reason, since = self._replacement
             may_drain = has_standby()
             should_wait = ends_by_itself() or self._running.process_has_long_attempts(since)
-            # In place of a supervisor, only `arm_exit` ends the wait: it allows for time limits.
-            is_overdue = time.monotonic() - since > PATIENCE and not restarts_itself()
+            is_overdue = time.monotonic() - since > PATIENCE
             if may_drain or not should_wait or is_overdue:
                 self._replacement = None
                 request_replacement(reason, urgent=not may_drain)
