@@ -7,6 +7,9 @@ working until one of them exits.
 
 With `--workers` or a limit, the supervisor imports the application, because it reports the
 database's status even while no worker runs.
+
+A general process manager cannot do this job: it would not start a worker's successor while the old
+process finishes its handlers, nor serve the health and metrics of all workers on one port.
 """
 
 import asyncio
