@@ -489,11 +489,12 @@ def test_a_fixture_may_close_its_session_without_a_commit(app, session_of_the_te
     assert message.key == "1"  # and the fixture's teardown passes
 
 
-def test_so_may_a_test_case(app, engine):
+def test_a_test_case_rolls_back_before_it_closes_its_session(app, engine):
     class Case(unittest.TestCase):
         def runTest(self):  # noqa: N802
             self.enterContext(Harness(app))
             session = self.enterContext(Session(engine))
+            self.addCleanup(session.rollback)
             session.commit()
             app.put(session, PLACED)
 

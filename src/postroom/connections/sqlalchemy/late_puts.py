@@ -5,29 +5,28 @@ unless a commit or a rollback came first, an exception causes the close, or the 
 writes. A collected session only logs it.
 
 Raw SQL counts as a write if it returns no rows and has a row count above zero. The end of a view of
-an application with `FlaskPostroom` by an exception counts as such a close, and so does a test's
-teardown: a test that owns the session may call code that leaves the commit to its caller.
+an application with `FlaskPostroom` by an exception counts as such a close, and so does the teardown
+of a pytest fixture, whose test may call code that leaves the commit to its caller.
 
 Commits are seen only if the application or outbox was created after `sqlalchemy.orm` was imported,
 or by `from_engine` or `from_url`.
 """
 
-import asyncio
 import inspect
 import os
 import sys
-from collections.abc import Iterable, Iterator, Sequence
-from contextlib import contextmanager, suppress
+from collections.abc import Coroutine, Iterable, Iterator
+from contextlib import contextmanager
 from dataclasses import dataclass, field
 from functools import partial
-from itertools import dropwhile, takewhile
-from types import FrameType
+from traceback import walk_stack
 from typing import Any, NamedTuple
 from weakref import ref
 
 from sqlalchemy import Connection, event
+from sqlalchemy.ext.asyncio import AsyncSession, async_session
 from sqlalchemy.orm import Session, SessionTransaction
-from sqlalchemy.util.concurrency import await_only, in_greenlet
+from sqlalchemy.util.concurrency import await_only, greenlet_spawn, in_greenlet
 
 from postroom._internal.logs import get_logger
 from postroom.connections.await_check import is_sqlalchemy
@@ -47,7 +46,6 @@ _USER = "_postroom_user"
 """The same, also if the session has only joined the connection."""
 _IN_SAVEPOINTS = "postroom.late_puts"
 """The key in `Session.info` of the innermost `SavepointPuts`."""
-_UNITTEST_TEARDOWN = {"tearDown", "asyncTearDown", "doCleanups"}
 
 
 @dataclass(slots=True)
@@ -112,7 +110,6 @@ def ignore_last_commit(session: Session) -> None:
 
 
 class _Call(NamedTuple):
-    task: ref[asyncio.Task[Any]] | None
     savepoint: SessionTransaction | None
     handled: BaseException | None
     """The exception in whose `except` block it was called."""
@@ -140,12 +137,21 @@ class _Watch:
                 del self.calls[key]
 
     def close(self) -> None:
-        """Report the puts, unless an exception causes the close."""
-        tasks = [call.task() for call in self.calls.values() if call.task is not None]
-        handled = [call.handled for call in self.calls.values()]
-        if self.calls and (_is_unwinding(tasks, handled) or _is_tearing_down()):
+        """Report the puts, unless an exception or a test's teardown causes the close."""
+        error = sys.exception()
+        if error is None and in_greenlet():  # a greenlet does not see its caller's exception
+            error = await_only(_current_exception())
+        self.forget_if_failed(error)
+        if os.environ.get("PYTEST_CURRENT_TEST", "").endswith("(teardown)"):
             self.forget()
         self._report()
+
+    def forget_if_failed(self, error: BaseException | None) -> None:
+        """Drop all puts if the exception in flight is a failure that came after them."""
+        if error is None or (isinstance(error, SystemExit) and not error.code):
+            return
+        if all(error is not call.handled for call in self.calls.values()):
+            self.forget()
 
     def _report(self) -> None:
         puts, self.calls = list(self.calls), {}
@@ -188,20 +194,15 @@ def _add(session: Session, messages: Iterable[Message]) -> None:
     if session.new or session.deleted or session.dirty:
         _on_change(session)
         return
-    in_task = takewhile(lambda frame: _module(frame) != "asyncio.events", _stack())
-    caller = next(dropwhile(_is_ours, in_task), None)
-    line = "an unknown line"  # a coroutine that was given to a task, as by `gather`, has no caller
-    if caller is not None:
-        line = f"{caller.f_code.co_filename}:{caller.f_lineno}"
     watch: _Watch | None = getattr(session, _WATCH, None)
     if watch is None:
         watch = _Watch()
         vars(session).update({_WATCH: watch, "close": partial(_close, ref(session))})
-    put = LatePut(line, frozenset(message.type for message in messages))
-    task, savepoint = None, session.get_nested_transaction()
-    with suppress(RuntimeError):  # no event loop
-        task = asyncio.current_task()
-    watch.calls[put] = _Call(None if task is None else ref(task), savepoint, sys.exception())
+        if (awaited := async_session(session)) is not None:
+            vars(awaited)["close"] = partial(_close_async, ref(awaited), session)
+    put = LatePut(_calling_line(), frozenset(message.type for message in messages))
+    savepoint = session.get_nested_transaction()
+    watch.calls[put] = _Call(savepoint, sys.exception())
     puts = session.info.get(_IN_SAVEPOINTS)
     if puts is not None and puts.has_committed and savepoint is None:
         puts.waiting.add(put)
@@ -225,59 +226,26 @@ def _close(reference: ref[Session]) -> None:
         raise NoTransaction("\n".join(put.describe() for put in lost))
 
 
-# Telling a failure from a forgotten commit
-
-
-def _module(frame: FrameType) -> str:
-    return str(frame.f_globals.get("__name__"))
-
-
-def _stack() -> Iterator[FrameType]:
-    frame = inspect.currentframe()
-    while frame is not None:
-        yield frame
-        frame = frame.f_back
-
-
-def _is_ours(frame: FrameType) -> bool:
-    return _module(frame).startswith("postroom.")
-
-
-def _is_unwinding(
-    tasks: Iterable[asyncio.Task[Any] | None], handled: Sequence[BaseException | None]
-) -> bool:
-    """Return whether the close is due to an exception, which a greenlet or task does not see."""
-    error = sys.exception()
-    if error is None and in_greenlet():
-        error = await_only(_current_exception())
-    if error is None and in_greenlet():
-        error = next(filter(None, map(_exception_in_exit, tasks)), None)
-    if error is None:
-        return False
-    is_clean_exit = isinstance(error, SystemExit) and not error.code
-    return not is_clean_exit and all(error is not earlier for earlier in handled)
-
-
-def _is_tearing_down() -> bool:
-    if os.environ.get("PYTEST_CURRENT_TEST", "").endswith("(teardown)"):
-        return True
-    return not _UNITTEST_TEARDOWN.isdisjoint(frame.f_code.co_name for frame in _stack())
+def _close_async(reference: ref[AsyncSession], session: Session) -> Coroutine[Any, Any, None]:
+    """Look for an exception now: `async with` runs the coroutine in a task that sees none."""
+    getattr(session, _WATCH).forget_if_failed(sys.exception())
+    awaited = reference()
+    return greenlet_spawn(session.close) if awaited is None else type(awaited).close(awaited)
 
 
 async def _current_exception() -> BaseException | None:
     return sys.exception()
 
 
-def _exception_in_exit(task: asyncio.Task[Any] | None) -> BaseException | None:
-    """Return the exception with which the task leaves an `async with`; another task closes."""
-    awaited: object = None if task is None else task.get_coro()
-    while (frame := getattr(awaited, "cr_frame", None)) is not None:
-        if frame.f_code.co_name == "__aexit__":
-            for value in frame.f_locals.values():
-                if isinstance(value, BaseException):
-                    return value
-        awaited = getattr(awaited, "cr_await", None)
-    return None
+def _calling_line() -> str:
+    """Return the file and line of the application's put, for the error message."""
+    for frame, line in walk_stack(inspect.currentframe()):
+        module = str(frame.f_globals.get("__name__"))
+        if module == "asyncio.events":  # a coroutine in a task of its own, as with `gather`
+            break
+        if not module.startswith("postroom."):
+            return f"{frame.f_code.co_filename}:{line}"
+    return "an unknown line"
 
 
 # Listeners
