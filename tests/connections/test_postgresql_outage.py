@@ -22,7 +22,7 @@ from postroom.connections import (
     psycopg_transactions,
     require_transaction_async,
 )
-from postroom.connections.failures.outages import conflict, outage
+from postroom.connections.failures.outages import conflict, network_failure, outage
 from postroom.errors import NoTransaction, StoreUnavailable
 from postroom.lab.servers.postgresql import free_port
 from postroom.lab.servers.proxy import Proxy
@@ -290,7 +290,7 @@ async def test_nobody_listens(client: str) -> None:
 
     error = await error_of(_connects(url)[client]())
 
-    assert outage(error) is not None
+    assert outage(error) or network_failure(error)
 
 
 @pytest.mark.soak_except("psycopg-async")

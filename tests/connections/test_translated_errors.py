@@ -12,6 +12,7 @@ import sqlalchemy as sa
 from sqlalchemy.orm import Session, registry
 
 from postroom import Inbox, Message, SyncOutbox
+from postroom.connections import run
 from postroom.connections.failures import outages
 from postroom.connections.failures.sqlstates import is_transient
 from postroom.errors import NoTransaction, StoreUnavailable
@@ -114,7 +115,7 @@ async def test_a_put_after_a_swallowed_deadlock_is_refused(place, engine):
             outbox.put(connection, Message(type="refused", payload=b"{}"))
 
 
-def test_a_failed_flush_is_not_taken_for_a_failed_commit(place, engine):
+def test_a_failed_flush_is_not_taken_for_a_failed_put(place, engine):
     class Order:
         id = None
 
@@ -125,8 +126,6 @@ def test_a_failed_flush_is_not_taken_for_a_failed_commit(place, engine):
     with Session(engine) as session:
         session.add(Order(id="taken"))
         with pytest.raises(TranslatedError) as failure:
-            session.commit()
-
-    outages.tag_commit_error(failure.value)
+            run(session, place.store.start("billing", "message-1", 0, most=1))
 
     assert outages.failed_statement(failure.value) is None

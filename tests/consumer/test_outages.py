@@ -12,6 +12,7 @@ from dataclasses import replace
 from datetime import timedelta
 from pathlib import Path
 from typing import Any
+from unittest.mock import AsyncMock
 
 import pytest
 
@@ -59,6 +60,53 @@ async def test_an_outage_is_no_error_to_ignore(simple: Billing) -> None:
         if simple.count(events.Subscribed) and next(away, False):
             raise StoreUnavailable("locked for a moment")
         return consumer.begin()
+
+    await simple.publish(OrderPlaced("ann", 1))
+
+    await simple.consume(replace(consumer, begin=begin), until=simple.done(1))
+
+    assert simple.effects() == [("ann", 1)]
+
+
+@pytest.mark.parametrize("is_down", [True, False])
+async def test_a_probe_tells_whose_os_error_a_handler_raises(simple, is_down):
+    consumer = simple.consumer(errors={Exception: "dead"})
+    calls = []
+
+    def reset_once(_order, _context):
+        calls.append(None)
+        if len(calls) == 1:
+            raise ConnectionResetError
+
+    def begin():
+        if is_down and calls and not simple.count(events.ConsumerPaused):
+            raise ConnectionRefusedError
+        return consumer.begin()
+
+    simple.invoke = reset_once
+    await simple.publish(OrderPlaced("ann", 1))
+
+    await simple.consume(
+        replace(consumer, begin=begin),
+        until=lambda: simple.effects() or simple.count(events.DeadLettered),
+    )
+
+    assert simple.effects() == ([("ann", 1)] if is_down else [])
+
+
+@pytest.mark.parametrize("error", [ConnectionRefusedError, IndexError])
+async def test_a_start_waits_for_a_failed_login(simple, monkeypatch, error):
+    consumer, failures = simple.consumer(), [error]
+
+    def begin():
+        if not failures:
+            monkeypatch.undo()
+            return consumer.begin()
+        if error is IndexError:  # only the store's own failure shows that it is no bug
+            monkeypatch.setattr(
+                simple.store, "now", AsyncMock(side_effect=StoreUnavailable("down"))
+            )
+        raise failures.pop()
 
     await simple.publish(OrderPlaced("ann", 1))
 

@@ -136,6 +136,7 @@ def _client_calls(error: BaseException) -> dict[str, Mapping[str, Any]]:
     """Return the variables of the failed calls in confluent-kafka's client, by function name.
 
     The traceback is the only way to the client, because a codec or a rule may be any function.
+    Without the client, a proxy's page in place of an answer would make every record a dead letter.
     """
     calls: dict[str, Mapping[str, Any]] = {}
     for frame, _ in walk_tb(error.__traceback__):

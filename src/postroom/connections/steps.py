@@ -9,7 +9,7 @@ from dataclasses import dataclass
 from itertools import count
 from typing import Any, NamedTuple
 
-from postroom.connections.failures.outages import duplicate
+from postroom.connections.failures.outages import duplicate, note_origin
 from postroom.connections.savepoints import ENDED
 from postroom.store.statement import Row, Statement
 
@@ -52,10 +52,14 @@ class Steps:
         """Run the statement, in a savepoint if it has several rows; return its count."""
         if not statement.rows:
             return 0
-        async with self.savepoint() if len(statement.rows) > 1 else nullcontext():
-            if statement.steps is not None:
-                return await statement.steps(self)
-            return sum([await self.change(statement.sql, row) for row in statement.rows])
+        try:
+            async with self.savepoint() if len(statement.rows) > 1 else nullcontext():
+                if statement.steps is not None:
+                    return await statement.steps(self)
+                return sum([await self.change(statement.sql, row) for row in statement.rows])
+        except Exception as error:
+            note_origin(error, is_ours=True)
+            raise
 
     async def change(self, sql: str, values: Row) -> int:
         """Run the statement; return how many rows it affected."""

@@ -18,7 +18,7 @@ import sqlalchemy as sa
 from sqlalchemy.ext.asyncio import create_async_engine
 
 from postroom import Postroom, Settings, connections
-from postroom.connections.failures.outages import outage
+from postroom.connections.failures.outages import network_failure, outage
 from postroom.connections.failures.sqlstates import is_transient
 from postroom.consumer import Consumer
 from postroom.drivers import open_broker, open_store
@@ -259,7 +259,9 @@ async def test_each_failed_login_of_a_handler_is_an_outage(case, proxy):
                 errors.append(error)
 
     assert errors
-    assert {repr(error) for error in errors if not outage(error)} == set()
+    assert {
+        repr(error) for error in errors if not (outage(error) or network_failure(error))
+    } == set()
 
 
 @pytest.mark.soak

@@ -9,10 +9,10 @@ transaction timeout as a lost connection. With these clients, a message's first 
 counts no attempt, and each further one counts if the handler ran for longer than the timeout.
 """
 
+import re
 import sqlite3
 import struct
 from collections.abc import Iterator
-from traceback import walk_tb
 from typing import Any
 
 from postroom.connections.failures import mssql_errors, mysql_errors
@@ -36,7 +36,7 @@ from postroom.connections.failures.sqlstates import (
     wrapped_by,
 )
 from postroom.connections.paramstyle import STYLES, translate
-from postroom.errors import NoTransaction, StoreUnavailable
+from postroom.errors import NoTransaction, PostroomError, StoreUnavailable
 from postroom.store.failover import OtherServerError
 from postroom.store.statement import Statement
 
@@ -75,14 +75,13 @@ _NO_SPACE = {sqlite3.SQLITE_FULL, sqlite3.SQLITE_IOERR_SHMSIZE}
 _LOST = "the connection to the database was lost"
 _CLOSED = "the connection pool is closed"
 _NO_CONNECTION = "timed out waiting for a free connection of the pool"
-_PYTHON_CLIENTS = {"asyncpg", "asyncmy", "aiomysql", "pymysql"}
-"""Those that speak the protocol themselves."""
-_LOGIN_ERRORS = (RuntimeError, AttributeError, IndexError, EOFError, OSError, struct.error)
-"""Not TypeError or ValueError, which mean a wrong argument."""
-_CLOSED_TRANSPORT = "the handler is closed"
-"""In uvloop's error for a write to a closed socket."""
+_NETWORK_ERRORS = (OSError, EOFError, struct.error)
+"""The clients that are written in Python let these through if their socket fails or closes."""
+_CLOSED_TRANSPORT = re.compile("the handler is closed|Transport does not expose socket")
+"""The RuntimeErrors of uvloop, and of asyncmy and aiomysql, for a socket that is closed."""
 _MYSQL_INACTIVE = 4031
 _STATEMENT = "_postroom_statement"
+_IS_OURS = "_postroom_is_ours"
 _RECONNECT = "8s2b"
 """SQLAlchemy's error code for using an invalidated connection before a rollback."""
 
@@ -102,6 +101,20 @@ def outage(error: BaseException) -> str | None:
         if reason := _reason(cause):
             return reason
     return None
+
+
+def network_failure(error: BaseException) -> str | None:
+    """Return a reason if the error may come from the database's socket, but has no code.
+
+    A handler raises the same errors for other servers. So this is an outage only if no handler
+    has run, or if a probe of the database fails too.
+    """
+    if isinstance(error, PostroomError) or outage(error) is not None:
+        return None
+    cause = next((one for one in _causes(error) if isinstance(one, _NETWORK_ERRORS)), None)
+    if cause is None:
+        return None
+    return f"{NOT_REACHED}: {type(cause).__name__}: {cause}".removesuffix(": ")
 
 
 def conflict(error: BaseException) -> bool:
@@ -241,13 +254,9 @@ def failed_statement(error: BaseException) -> str | None:
 
 
 def tag_commit_error(error: Exception) -> None:
-    """Name `commit` as the failed statement, unless a flush or a hook before it failed."""
+    """Name `commit` as the failed statement, unless the error names the SQL of a flush or hook."""
     coded = code_of(error) or _sqlite_code(error) or mysql_number(error) or _mssql_number(error)
-    # An error that a listener has translated has no `statement`.
-    has_statement = getattr(error, "statement", None) or any(
-        function == "_execute_context" for _, function in _frames(error)
-    )
-    if (coded or outage(error)) and not has_statement:
+    if (coded or outage(error)) and not getattr(error, "statement", None):
         vars(error).setdefault(_STATEMENT, "commit")
 
 
@@ -290,13 +299,18 @@ def explain(error: Exception, statement: Statement) -> None:
         error.add_note(_MISSING.format(place=f", {statement.place}" if statement.place else ""))
 
 
+def note_origin(error: Exception, *, is_ours: bool) -> None:
+    """Tell `explain` whether Postroom's own SQL has failed, where the error's SQL cannot."""
+    vars(error).setdefault(_IS_OURS, is_ours)
+
+
 def _is_ours(error: Exception, statement: Statement) -> bool:
     """Return whether SQLAlchemy's failed SQL is the statement, in any style."""
-    if _raised_in(error, {"postroom.connections.steps"}):
-        return True
+    if _IS_OURS in vars(error):
+        return bool(vars(error)[_IS_OURS])
     failed_sql = getattr(error, "statement", None)
     if not isinstance(failed_sql, str):  # another client, or a listener has translated the error
-        return not _raised_in(error, {"sqlalchemy.orm.unitofwork"})
+        return True
     return any(failed_sql == translate(statement.sql, style)[0] for style in STYLES)
 
 
@@ -338,7 +352,7 @@ def _without_code(error: BaseException) -> str | None:
         return _NO_CONNECTION
     if _from("psycopg", error) or _from("psycopg2", error):
         return _psycopg(error)
-    return _asyncpg(error) or _unwrapped_by_client(error)
+    return _unwrapped_by_client(error)
 
 
 def _sqlalchemy(error: Any) -> str | None:
@@ -361,40 +375,12 @@ def _psycopg(error: BaseException) -> str | None:
     return None
 
 
-def _asyncpg(error: BaseException) -> str | None:
-    """Classify the OS errors that asyncpg does not wrap, by the modules in their traceback."""
+def _unwrapped_by_client(error: BaseException) -> str | None:
     if _from("asyncpg", error) and _is(error, "InternalClientError"):
         # The server announced the end of the session, but asyncpg has not seen the close yet.
         return _LOST
-    if not isinstance(error, OSError):
-        return None
-    places = {"asyncpg.connect_utils"} if isinstance(error, TimeoutError) else {"asyncpg"}
-    return NOT_REACHED if _raised_in(error, places) else None
-
-
-def _unwrapped_by_client(error: BaseException) -> str | None:
-    """Classify what a client lets through if its socket closes early, or a reply is malformed."""
-    if isinstance(error, RuntimeError) and _CLOSED_TRANSPORT in str(error):
-        return _LOST if _raised_in(error, _PYTHON_CLIENTS) else None
-    if not isinstance(error, _LOGIN_ERRORS):
-        return None
-    for module, function in _frames(error):
-        if module.partition(".")[0] in _PYTHON_CLIENTS and function in {"connect", "_connect"}:
-            return f"{NOT_REACHED}: {type(error).__name__}: {error}"
-    return None
-
-
-def _raised_in(error: BaseException, places: set[str]) -> bool:
-    """Return whether the traceback passes through one of these modules or packages."""
-    return any(
-        module in places or module.partition(".")[0] in places for module, _ in _frames(error)
-    )
-
-
-def _frames(error: BaseException) -> Iterator[tuple[str, str]]:
-    """Yield the module and function of each frame of the traceback."""
-    for frame, _ in walk_tb(error.__traceback__):
-        yield str(frame.f_globals.get("__name__")), frame.f_code.co_name
+    is_closed = isinstance(error, RuntimeError) and _CLOSED_TRANSPORT.search(str(error))
+    return _LOST if is_closed else None
 
 
 def _from(module: str, error: BaseException) -> bool:

@@ -20,6 +20,7 @@ from postroom.connections.failures.outages import (
     FailedTransaction,
     code_of,
     lost_savepoint,
+    note_origin,
 )
 from postroom.connections.failures.sqlstates import IN_FAILED_TRANSACTION
 from postroom.connections.idle import PoolKind, handler_pools
@@ -112,8 +113,12 @@ def _run_unlogged(connection: Connection, statement: Statement) -> int:
 def autoflush(caller: Caller) -> None:
     """Write a session's pending changes, as a query would."""
     caller = caller() if isinstance(caller, scoped_session) else caller
-    if isinstance(caller, Session) and caller.autoflush and not getattr(caller, "_flushing", False):
-        caller.flush()
+    if isinstance(caller, Session) and caller.autoflush and not caller._flushing:  # noqa: SLF001
+        try:
+            caller.flush()
+        except Exception as error:
+            note_origin(error, is_ours=False)
+            raise
 
 
 def flush_for_check(caller: Caller) -> bool:

@@ -18,6 +18,7 @@ from postroom.connections.failures.outages import (
     conflict,
     connection_lost,
     failed_statement,
+    network_failure,
     outage,
     transaction_timed_out,
 )
@@ -148,7 +149,15 @@ class FailureClassifier:
             return Unavailable(reason)
         failed = self._refused_retry(message, error) or _claim_timeout(attempt, error)
         outcome = failed or await self._server_timeout(attempt, error)
+        outcome = outcome or await self._network_outage(error)
         return outcome or await self._attribute(message, error)
+
+    async def _network_outage(self, error: BaseException) -> Unavailable | None:
+        """Probe the database after an error that a client or the handler may have raised."""
+        if requested_retry(error) or not network_failure(error):
+            return None
+        reason = await self._check(self._database.probe())
+        return None if reason is None else Unavailable(reason)
 
     async def _server_timeout(
         self, attempt: Attempt, error: BaseException

@@ -339,7 +339,17 @@ class ConsumerDatabase:
                 return f"cannot write to Postroom's tables: {reason_without_sql(error)}"
             if self.is_begin_verified:
                 return inbox_error(self._options.name, error).reason
+            if reason := await self._store_outage():
+                return reason
             raise inbox_error(self._options.name, error) from error
+        return None
+
+    async def _store_outage(self) -> str | None:
+        """Ask the store too: a client may raise any error if its login is cut short."""
+        try:
+            await self._options.store.now()
+        except StoreError as error:  # it may be closed
+            return error.reason if isinstance(error, StoreUnavailable) else None
         return None
 
     async def with_timeout(self, check: Awaitable[str | None]) -> str | None:

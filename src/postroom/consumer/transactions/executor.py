@@ -30,7 +30,12 @@ from postroom._internal.sensitive_errors import hide_text
 from postroom.connections.at_once import Awaited
 from postroom.connections.await_check import HookAwaitCheck, is_sqlalchemy, running_task_or_thread
 from postroom.connections.detect import raises_commit_errors
-from postroom.connections.failures.outages import outage, tag_commit_error, too_many_connections
+from postroom.connections.failures.outages import (
+    network_failure,
+    outage,
+    tag_commit_error,
+    too_many_connections,
+)
 from postroom.connections.failures.redaction import redact_error
 from postroom.connections.handlers.commit_guard import CommitGuard
 from postroom.connections.handlers.commits import HandlerCommits, commits_of
@@ -62,7 +67,7 @@ from postroom.consumer.transactions.connection_limit import (
     RefusedBeforeHandlerError,
 )
 from postroom.consumer.transactions.threads import ThreadBlock, ThreadJob, ThreadPool, Timeout
-from postroom.errors import HandlerTimeout, SettingsError
+from postroom.errors import HandlerTimeout, SettingsError, StoreUnavailable
 from postroom.events.observers import Observers
 from postroom.message import Message
 from postroom.message.chain import clear_chain_block, handles_sensitive
@@ -217,10 +222,13 @@ class Executor:
                     await transaction.notify_listeners()
                     return result
         except Exception as error:
+            # A session connects at its first statement, so the work may raise these too.
+            is_own_work = not (transaction and transaction.has_handler)
+            if is_own_work and (reason := network_failure(error)):
+                raise StoreUnavailable(reason) from error
             if scope.is_committing:
                 tag_commit_error(error)
-            # A session connects at its first statement.
-            elif not (transaction and transaction.has_handler) and too_many_connections(error):
+            elif is_own_work and too_many_connections(error):
                 raise RefusedBeforeHandlerError(error) from error
             raise
         finally:
