@@ -162,8 +162,11 @@ class Settings:
     limits: Limits = field(default_factory=Limits)
     log: LogOptions = field(default_factory=LogOptions)
     health: HealthOptions = field(default_factory=HealthOptions)
-    grace: timedelta | None = None
-    """How long running handlers may continue after a stop request; None means no limit."""
+    grace: timedelta | None = timedelta(seconds=25)
+    """How long running handlers may continue after a stop request; None means no limit.
+
+    Without a limit, a worker with a hung handler would never end its restart.
+    """
     webhooks: tuple[Endpoint, ...] = ()
     """The endpoints of a `WebhookSender`."""
     sends: tuple[object, ...] = ()

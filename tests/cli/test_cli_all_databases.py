@@ -164,7 +164,7 @@ def test_a_consumers_own_database_belongs_to_no_outbox(shop):
     assert "with the messages of every outbox" in ended.err
     (dead,) = [finding for finding in findings if "1 dead" in finding["problem"]]
     assert dead["outboxes"] == []
-    assert "`postroom status tenants:audit`" in dead["cure"]
+    assert dead["cure"] == "postroom dead list --from audit --consumer tenants:audit"
 
 
 def test_a_consumers_database_that_is_down_is_unhealthy_with_one_outbox_or_many(shop):

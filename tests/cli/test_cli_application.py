@@ -150,7 +150,7 @@ def test_suggested_commands_name_the_application(project):
     run("--app own_app run --until-empty")
 
     for command in ("status", "doctor"):
-        suggested = re.search(r"\(postroom (.*dead list.*?)\)", run(f"--app own_app {command}").out)
+        suggested = re.search(r"postroom (.*dead list[^)\n]*)", run(f"--app own_app {command}").out)
         assert "KeyError" in run(suggested[1]).out
 
 

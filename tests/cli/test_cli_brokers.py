@@ -42,8 +42,8 @@ def test_status_shows_each_broker_and_what_is_wrong_there(two: Shop) -> None:
     away = two.cli("status", "--json", **AWAY)
 
     assert seen.json["problems"] == [
-        "topic shop.order-placed: 1 message and no subscriber",
-        "topic audit.noted: 1 message and no subscriber",
+        "topic shop.order-placed: 1 message and no subscriber (start its consumer)",
+        "topic audit.noted: 1 message and no subscriber (start its consumer)",
     ]
     assert seen.json["broker"]["queues"][0]["topic"] == "shop.order-placed"
     assert seen.json["brokers"]["audit"]["queues"][0]["topic"] == "audit.noted"

@@ -70,7 +70,7 @@ def test_the_suggested_command_reaches_a_hung_delivery_in_a_consumers_database(s
     heartbeat("audit", message_id, "audit", limit=1)
 
     (problem,) = shop.cli("status", "tenants:audit", "--json").json["problems"]
-    _, name, *arguments = shlex.split(problem.partition("(")[2].removesuffix(")"))
+    _, name, *arguments = shlex.split(problem.partition("dead letter: ")[2].removesuffix(")"))
     cancelled = shop.cli(name, *AT_ONCE, "--json", *arguments).json
     shown = shop.cli("--outbox", "acme", "show", "--json", "--", message_id, AUDIT[1]).json
 

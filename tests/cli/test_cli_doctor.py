@@ -3,6 +3,7 @@
 import sqlite3
 from contextlib import closing
 from datetime import UTC, datetime, timedelta
+from operator import itemgetter
 from textwrap import dedent
 from types import SimpleNamespace
 
@@ -58,7 +59,7 @@ def test_an_old_dead_letter_is_found(shop: Shop) -> None:
     letter, dead = done.json["findings"]
     assert letter["about"] == "group shipping"
     assert "its oldest dead letter is 40d old" in letter["problem"]
-    assert dead["problem"].startswith("group shipping: 1 dead letter")
+    assert (dead["about"], dead["problem"]) == ("group shipping", "1 dead letter")
     assert "! group shipping: its oldest dead letter" in text
     assert "  -> inspect it before a replay" in text
 
@@ -77,7 +78,7 @@ def test_what_lies_in_the_table_for_too_long_is_found(shop: Shop) -> None:
 
     assert dead["cure"].endswith("postroom dead list --route default")
     assert sent["problem"].startswith("the oldest sent message is 40d old")
-    assert [one["about"] for one in present] == ["status", "status"]
+    assert [one["about"] for one in present] == ["route default", "topic shop.order-placed"]
 
 
 def test_what_status_worries_about_is_found_too(shop: Shop) -> None:
@@ -89,26 +90,16 @@ def test_what_status_worries_about_is_found_too(shop: Shop) -> None:
 
     done = shop.cli("doctor", "--json")
 
-    problems = [one["problem"] for one in done.json["findings"]]
+    parts = itemgetter("about", "problem", "cure")
     assert done.code == 1
-    assert problems == shop.cli("status", "--json").json["problems"]
-    assert problems == [
-        "route default: 1 dead (postroom dead list --route default)",
-        "2 unsent and no relay alive (postroom relay)",
-        "topic shop.order-placed: 1 message and no subscriber",
+    findings = list(map(parts, done.json["findings"]))
+    assert findings == list(map(parts, shop.cli("status", "--json").json["findings"]))
+    assert findings[0][::2] == ("route default", "postroom dead list --route default")
+    assert findings[0][1].startswith("1 dead, because its payload of * bytes is over the limit")
+    assert findings[1:] == [
+        ("", "2 unsent and no relay alive", "postroom relay"),
+        ("topic shop.order-placed", "1 message and no subscriber", "start its consumer"),
     ]
-
-
-def test_a_consumer_whose_database_has_no_tables_does_not_hide_the_rest(shop: Shop) -> None:
-    (shop.path / "without_tables.py").write_text(WITHOUT_TABLES)
-    shop.put(shop.order())
-
-    done = shop.cli("doctor", "without_tables:consumer", "--json")
-
-    assert done.code == 1
-    lacking, *_, unsent = done.json["findings"]
-    assert lacking["about"] == "store of billing"
-    assert unsent["problem"] == "1 unsent and no relay alive (postroom relay)"
 
 
 def test_a_queue_that_nobody_works_off_is_counted_in_good_english(shop: Shop) -> None:

@@ -148,8 +148,11 @@ def test_status_tells_consumers_from_the_outbox(shop: Shop) -> None:
 
     assert alone.code == 1
     assert alone.json["problems"] == [
-        "consumer billing: 1 dead (postroom dead list --from billing)",
-        "3 messages are stored for consumer billing, which is not running",
+        (
+            "consumer billing: 1 dead, because ValueError: no such customer "
+            "(postroom dead list --from billing)"
+        ),
+        "3 messages are stored for consumer billing, which is not running (start its worker)",
         (
             "consumer billing: messages wait, because no handler takes shop.order-placed (deploy "
             "its handler; if that has moved to another consumer, run `postroom move billing NEW`; "
@@ -164,7 +167,10 @@ def test_status_tells_consumers_from_the_outbox(shop: Shop) -> None:
     assert (beside["relays"], beside["outbox"]["routes"]) == ([], {})
     assert not any("which is not running" in each for each in beside["problems"])
     assert [each for each in paused if "paused" in each] == [
-        "consumer billing: paused by an outage, because a dependency is unavailable (see its log)"
+        (
+            "consumer billing: paused by an outage, because a dependency is unavailable (see its log) "
+            "(it resumes when that is repaired)"
+        )
     ]
 
 

@@ -139,7 +139,9 @@ def test_status_has_a_row_per_outbox_and_commands_that_work(tenants):
     assert ended.code == 3
     rows = re.findall(r"^(acme|bolt|new) +(\w+)", ended.out, re.MULTILINE)
     assert rows == [("acme", "healthy"), ("bolt", "degraded"), ("new", "unavailable")]
-    (command,) = re.findall(r"outbox bolt: route orders: 1 dead \(postroom (.*)\)", ended.out)
+    (command,) = re.findall(
+        r"outbox bolt: route orders: 1 dead, because .* \(postroom (.*)\)", ended.out
+    )
     assert tenants.cli(*shlex.split(command), "--json").json["count"] == 1
 
 
@@ -168,7 +170,11 @@ def test_one_outbox_is_not_blamed_for_the_queues_of_another(tenants):
     assert tenants.cli("show", dead, "--outbox", "acme").code == 4
     assert bolt["problems"] == [
         "group billing@bolt: 1 dead letter (postroom --outbox bolt dead list --from billing)",
-        "topic bolt.shop.order-paid: 1 message and no subscriber",
+        "topic bolt.shop.order-paid: 1 message and no subscriber (start its consumer)",
+        (
+            "group billing@bolt: 1 message and no consumer is alive "
+            "(run it: postroom --outbox bolt consume MODULE:CONSUMER)"
+        ),
     ]
     (wait,) = tenants.cli("show", dead, "--outbox", "bolt", "--json").json["waits"]
     _, *repair = shlex.split(wait["repairs"][0]["command"])
@@ -215,7 +221,7 @@ def test_doctor_prints_a_common_finding_once(tenants):
     ended = tenants.cli("doctor", "tenants:billing")
 
     assert ended.code == 1
-    assert "! outboxes acme, bolt: status: 1 unsent and no relay alive" in ended.out
+    assert "! outboxes acme, bolt: 1 unsent and no relay alive" in ended.out
     assert "! outbox new: " in ended.out
     assert ["new"] in [one["outboxes"] for one in tenants.cli("doctor", "--json").json["findings"]]
 

@@ -87,12 +87,27 @@ def test_status_worries_about_what_nobody_consumes(shop: Shop) -> None:
 
     unclaimed = shop.cli("status", "--check", "--json")
     shop.subscribe("shipping", "shop.order-placed")
-    fresh = shop.cli("status", "--check", "--json")
-    old = shop.cli("status", "--check", "--max-age", "0s", "--json")
+    stopped = shop.cli("status", "--check", "--json")
+    on_demand = {"POSTROOM_HEALTH__ON_DEMAND": "true"}
+    fresh = shop.cli("status", "--check", "--json", **on_demand)
+    old = shop.cli("status", "--check", "--max-age", "0s", "--json", **on_demand)
 
     assert unclaimed.code == 1
-    assert unclaimed.json["problems"] == ["topic shop.order-placed: 2 messages and no subscriber"]
+    assert unclaimed.json["problems"] == [
+        "topic shop.order-placed: 2 messages and no subscriber (start its consumer)"
+    ]
     assert unclaimed.json["broker"]["queues"][0]["group"] == ""
+    assert stopped.code == 1
+    assert stopped.json["findings"] == [
+        {
+            "code": "no_worker",
+            "severity": "problem",
+            "about": "group shipping",
+            "problem": "2 messages and no consumer is alive",
+            "cure": "run it: postroom consume MODULE:CONSUMER",
+            "link": "guides/runbook.md#postroomnoworker",
+        }
+    ]
     assert (fresh.code, fresh.json["problems"]) == (0, [])
     assert fresh.json["broker"]["queues"][0]["consumers"] == 0
     assert old.code == 1
@@ -100,7 +115,7 @@ def test_status_worries_about_what_nobody_consumes(shop: Shop) -> None:
     assert told.startswith(
         "group shipping: the oldest message of shop.order-placed has waited for "
     )
-    assert told.endswith(" and no consumer is alive")
+    assert " and no consumer is alive" in told
     assert "(none)" not in shop.cli("status").out
 
 

@@ -20,8 +20,8 @@ async def test_a_released_stall_is_reported(release, server):
         async with data.opened(app.broker):
             status = await Operations(app).status()
 
-    (stall,) = (each for each in status.warnings if each.code == "consumer_stalled")
-    assert stalls.MESSAGE_ID in stall.message
+    (stall,) = (each for each in status.findings if each.code == "consumer_stalled")
+    assert stalls.MESSAGE_ID in stall.sentence()
 
 
 async def test_stalls_are_stored_as_released(server):

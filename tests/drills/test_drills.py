@@ -227,6 +227,15 @@ DRILLS = [
     ),
     Drill(
         "PostroomConsumerStalled",
+        "every handler hangs",
+        setup=Setup(database="postgresql"),
+        incident=[do.fault("hang"), do.put()],
+        codes=["consumer_stalled"],
+        finding="billing is stalled: nothing has been handled for .* restart the worker",
+        remedy=[by_hand("restart the worker", do.stop("run"), do.fix, do.start("run"))],
+    ),
+    Drill(
+        "PostroomConsumerStalled",
         "migration holds a lock",
         setup=Setup(database="postgresql"),
         incident=[do.begin_migration, do.put()],

@@ -5,7 +5,7 @@ import re
 from pathlib import Path
 
 from postroom.observe.metrics import METRICS
-from postroom.operations.status.problems import ProblemCode
+from postroom.operations.status.problems import ProblemCode, StatusFinding
 from tests.observe.prometheus import ALERTS, DASHBOARD, promtool
 
 ROOT = Path(__file__).parents[2]
@@ -84,6 +84,14 @@ def test_each_alert_links_to_its_runbook_entry():
 
     assert re.findall(r"^## (\w+)$", runbook, re.MULTILINE) == NAMES
     assert re.findall(r"runbook: guides/runbook.md#(\w+)", ALERTS) == [n.lower() for n in NAMES]
+
+
+def test_each_finding_links_to_the_runbook_entry_that_the_reference_names():
+    reference = (ROOT / "docs/reference/metrics.md").read_text()
+
+    for code in ProblemCode:
+        link = StatusFinding(code=code, about="", problem="").link
+        assert re.search(rf"`{code}` \| \[\w+\]\(\.\./{link}\)", reference)
 
 
 def test_rules_and_dashboard_name_only_metrics_that_exist():

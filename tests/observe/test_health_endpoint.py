@@ -76,7 +76,7 @@ async def test_every_problem_of_the_status_is_a_reason(system, endpoint):
 
     assert (code, status) == (200, "degraded")
     assert reasons == list((await system.operations.status()).problems)
-    assert "route default: 2 dead (postroom dead list --route default)" in reasons
+    assert reasons[0].startswith("route default: 2 dead, the first because its payload")
     assert "group billing: 1 dead letter (postroom dead list --from billing)" in reasons
 
 

@@ -156,7 +156,11 @@ async def test_a_broker_is_read_and_reported_once(outboxes, monkeypatch):
 
     report = await monitor.health()
 
-    assert (report.status, list(report.reasons), calls) == ("unhealthy", ["broker: refused"], [1])
+    assert (report.status, list(report.reasons), calls) == (
+        "unhealthy",
+        ["broker: refused (see docs/guides/runbook.md#postroombrokerdown)"],
+        [1],
+    )
 
 
 async def test_hanging_tenants_leave_the_gauges_of_the_others(outboxes, urls, monkeypatch):

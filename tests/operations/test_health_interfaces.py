@@ -114,7 +114,7 @@ RULES = {
     "sent": ("degraded", "no subscriber", "broker_up{broker=default}", True),
     "queued": (
         "degraded",
-        "of bill has waited",
+        "1 message and no consumer is alive",
         "consumer_lag_seconds{broker=default,consumer=billing}",
         True,
     ),
@@ -166,7 +166,7 @@ PROBLEMS = {
         "message_too_old,route=parcels",
     },
     "sent": {"no_subscription"},
-    "queued": {"consumer_behind,consumer=billing", "no_worker,consumer=billing"},
+    "queued": {"no_worker,consumer=billing"},
     "dead_letter": {"dead_letters,consumer=billing"},
     "waiting_inbox": {
         "no_worker,consumer=billing",

@@ -309,7 +309,7 @@ async def test_the_gauge_follows_a_loss_and_its_repair(shop):
         report = await monitor.health()
         loss = "consumer billing: 2 sent messages never took effect"
         assert report.status == "degraded"
-        assert report.reasons == (f"{loss} (postroom reconcile MODULE:CONSUMER)",)
+        assert f"{loss} (postroom reconcile MODULE:CONSUMER)" in report.reasons
         await shop.operations.repair(await shop.report()).apply(actor="ops")
         await until(lambda: shows(0))
         assert "never took effect" not in str((await monitor.health()).reasons)

@@ -208,7 +208,7 @@ async def test_only_an_attempt_past_its_limit_is_a_problem(app, clock, limit, mi
     status = await Operations(app).status()
 
     assert reported == ({"handler_slow,consumer=tasks,task=export"} if is_hung else set())
-    assert all(text.endswith("(postroom cancel --from tasks m0)") for text in status.problems)
+    assert all(text.endswith(": postroom cancel --from tasks m0)") for text in status.problems)
     assert status.at - status.consumers[0].oldest_at < MINUTE
 
 

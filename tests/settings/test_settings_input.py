@@ -81,7 +81,7 @@ def test_unrelated_variables_are_ignored(tmp_path):
 
 
 def test_grace_is_read_and_validated(tmp_path):
-    assert load(tmp_path).grace is None
+    assert load(tmp_path).grace == timedelta(seconds=25)
     assert load(tmp_path, "grace = '5s'").grace == timedelta(seconds=5)
     assert load(tmp_path, "grace = '5s'", POSTROOM_GRACE="0s").grace == timedelta(0)
     with pytest.raises(SettingsError, match="grace"):

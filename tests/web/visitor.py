@@ -43,7 +43,9 @@ class Page(HTMLParser):
             self.links[-1][0] = data.strip()
 
     def link(self, text):
-        found = [url for label, url in self.links if label == text]
+        found = [
+            url for label, url in self.links if text in (label, label.partition(", because ")[0])
+        ]
         assert found, self.text
         return found[0]
 

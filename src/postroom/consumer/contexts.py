@@ -2,6 +2,7 @@
 
 import asyncio
 import hashlib
+import time
 from collections.abc import Awaitable, Callable, Coroutine, Sequence
 from contextlib import nullcontext
 from dataclasses import dataclass, field
@@ -48,8 +49,8 @@ class _BaseContext:
         return self._scope.await_check
 
     def report_progress(self, text: str) -> None:
-        """Show the text beside this attempt while it runs; the next heartbeat writes the last."""
-        self._scope.progress = str(text)
+        """Show the text beside this running attempt, which then does not count as stalled."""
+        self._scope.progress, self._scope.progress_at = str(text), time.monotonic()
 
     def raise_if_cancelled(self) -> None:
         """Raise after a cancellation, a timeout or a lost lease, which cannot stop a thread."""

@@ -326,8 +326,9 @@ class Heartbeat:
     def _describe(self, attempt: Attempt, moment: Callable[[float], datetime]) -> RunningAttempt:
         attempt.is_recorded = True
         message = attempt.message
-        progress = ""
+        progress, progress_at = "", None
         if attempt.scope is not None:
+            progress_at = attempt.scope.progress_at
             progress = without_credentials(attempt.scope.progress)[:_MAX_PROGRESS]
         forced = attempt.forced
         return RunningAttempt(
@@ -338,6 +339,7 @@ class Heartbeat:
             attempt=attempt.number,
             started_at=moment(attempt.started),
             progress=printable(progress),
+            progress_at=None if progress_at is None else moment(progress_at),
             limit=self._running.limit(attempt),
             cancelled_by=forced.actor if isinstance(forced, CancelledByRequest) else None,
         )

@@ -60,6 +60,7 @@ class ContextScope:
         "is_committing",
         "joined",
         "progress",
+        "progress_at",
         "puts",
         "runner",
     )
@@ -72,6 +73,8 @@ class ContextScope:
         self.commits: HandlerCommits | None = None
         """Those of the running handler."""
         self.progress = ""
+        self.progress_at: float | None = None
+        """When the handler last reported progress, by `time.monotonic`."""
         self.ended = False
         """Whether the handlers have returned."""
         self.has_returned = False

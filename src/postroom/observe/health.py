@@ -19,7 +19,6 @@ from postroom.policies.long_attempts import (
     LONG,
     ReadHandlers,
     RunningHandler,
-    is_overdue,
     running_handlers,
 )
 from postroom.process.replacement import replacement_reason
@@ -163,7 +162,7 @@ class _Component:
         overdue = (
             handler
             for handler in self.handlers(now)
-            if is_overdue(handler.seconds, handler.limit, longest_handler)
+            if handler.is_overdue(now, longest_handler)
             if handler.is_long or handler.limit is None  # a short timeout needs a moment to act
         )
         for running in _oldest_calls(overdue):

@@ -1,5 +1,6 @@
 """The rule for an attempt that runs too long, which readiness, the status and alerts share."""
 
+import math
 from collections.abc import Callable, Sequence
 from contextvars import ContextVar
 from datetime import timedelta
@@ -11,9 +12,9 @@ LONG = 3.0
 """The most seconds after which an attempt is long."""
 
 
-def is_overdue(seconds: float, limit: float | None, default: timedelta) -> bool:
-    """Return whether an attempt has passed its own limit or, without one, the default."""
-    return seconds > (default.total_seconds() if limit is None else limit)
+def is_overdue(seconds: float, silent: float, limit: float | None, default: timedelta) -> bool:
+    """Return whether an attempt has passed its limit or, without one, is silent for `default`."""
+    return silent > default.total_seconds() if limit is None else seconds > limit
 
 
 class RunningHandler(NamedTuple):
@@ -24,6 +25,12 @@ class RunningHandler(NamedTuple):
     seconds: float
     is_long: bool
     limit: float | None
+    progress_at: float | None = None
+
+    def is_overdue(self, now: float, default: timedelta) -> bool:
+        """Apply the module's `is_overdue` at this time of `time.monotonic`."""
+        silent = min(self.seconds, now - (self.progress_at or -math.inf))
+        return is_overdue(self.seconds, silent, self.limit, default)
 
 
 ReadHandlers = Callable[[float], Sequence[RunningHandler]]

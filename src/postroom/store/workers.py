@@ -42,10 +42,16 @@ class RunningAttempt:
     started_at: datetime
     progress: str = ""
     """What the handler has last reported."""
+    progress_at: datetime | None = None
     limit: float | None = None
     """The lower of its `timeout` and its `time_limit`, in seconds."""
     cancelled_by: str | None = None
     """Who has cancelled it; set once its worker has read the request."""
+
+    @property
+    def active_at(self) -> datetime:
+        """When the attempt started, or last reported progress."""
+        return max(self.started_at, self.progress_at or self.started_at)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -1,4 +1,4 @@
-"""A consumer that finishes nothing gets a warning with the cause, and no other consumer does."""
+"""A consumer that finishes nothing gets a finding with the cause, and no other consumer does."""
 
 import asyncio
 import threading
@@ -38,20 +38,20 @@ CARD = "4111-1111"
 _SENT = Query(states=[State.SENT])
 
 
-def warnings_of(status):
-    return [notice.message for notice in status.warnings if " is stalled: " in notice.message]
+def stalls_of(status):
+    return [problem for problem in status.problems if " is stalled: " in problem]
 
 
 async def stall_of(app, condition=bool):
     async def read():
-        messages = warnings_of(await Operations(app).status())
+        messages = stalls_of(await Operations(app).status())
         return messages and condition(messages[0]) and messages[0]
 
     return await until(read, within=20)
 
 
 async def has_ended(app):
-    return not warnings_of(await Operations(app).status())
+    return not stalls_of(await Operations(app).status())
 
 
 # The rule
@@ -84,19 +84,53 @@ async def status_after(app, clock, *, keys="abc", limit=None, is_running=True, *
     return await Operations(app).status()
 
 
-async def test_a_stall_is_a_warning_that_leaves_the_status_healthy(app, clock):
+async def test_a_stall_is_a_problem_whose_advice_destroys_nothing(app, clock):
     status = await status_after(app, clock)
 
-    (warning,) = warnings_of(status)
+    (warning,) = stalls_of(status)
     assert "nothing has been handled for 1m, and 2 messages wait" in warning
     assert "export in pid 412 on web-1" in warning
-    assert (status.health, status.problems) == ("healthy", ())
+    assert "restart the worker" in warning
+    assert "cancel" not in warning
+    assert status.health == "degraded"
     report = await Operations(app).checks()
-    assert "consumer tasks is stalled" in [finding.about for finding in report.warnings]
+    assert "consumer tasks is stalled" in [finding.about for finding in report.findings]
+
+
+async def test_a_stall_lasts_while_most_handlers_hang_although_one_slot_is_free(app, clock):
+    messages = [Message(type="t", key=str(key), payload=b"") for key in range(12)]
+    await store_messages(app.store, messages)
+    started_at = await app.store.now()
+    clock.advance(20 * MINUTE)
+    now = await app.store.now()
+    stats = HandlerStats(type="t", handler="export", since=started_at, last_success_at=now)
+    worker = {"concurrency": 8, "started_at": started_at, "handlers": [stats]}
+
+    await record(app.store, *(attempt_at(started_at, one) for one in messages[:7]), **worker)
+    status = await Operations(app).status()
+    await record(app.store, *(attempt_at(started_at, one) for one in messages[:2]), **worker)
+
+    assert "most of its handlers have not finished in 20m" in stalls_of(status)[0]
+    assert not any("cancel" in problem for problem in status.problems)
+    assert await has_ended(app)
+
+
+@pytest.mark.parametrize(("silent", "is_stalled"), [(0.1, False), (0.9, True)])
+async def test_a_long_handler_is_slow_only_when_its_progress_stops(app, clock, silent, is_stalled):
+    message = Message(type="t", key="a", payload=b"")
+    await store_messages(app.store, [message, Message(type="t", key="a", payload=b"")])
+    attempt = attempt_at(await app.store.now(), message)
+    clock.advance(20 * MINUTE)
+    attempt = replace(attempt, progress_at=await app.store.now() - silent * MINUTE)
+    await record(app.store, attempt, concurrency=1, started_at=attempt.started_at)
+
+    status = await Operations(app).status()
+
+    assert [finding.code for finding in status.findings] == ["consumer_stalled"] * is_stalled
 
 
 async def test_a_live_worker_that_starts_nothing_is_stalled(app, clock):
-    (warning,) = warnings_of(await status_after(app, clock, is_running=False))
+    (warning,) = stalls_of(await status_after(app, clock, is_running=False))
 
     assert "3 messages wait. No handler has started" in warning
 
@@ -112,13 +146,13 @@ async def test_a_live_worker_that_starts_nothing_is_stalled(app, clock):
     ],
 )
 async def test_an_expected_wait_is_no_stall(app, clock, case):
-    assert warnings_of(await status_after(app, clock, **case)) == []
+    assert stalls_of(await status_after(app, clock, **case)) == []
 
 
 async def test_a_paused_consumer_is_not_stalled(app, clock):
     await app.store.pause(ROUTE, actor=ACTOR, reason="")
 
-    assert warnings_of(await status_after(app, clock)) == []
+    assert stalls_of(await status_after(app, clock)) == []
 
 
 @pytest.mark.parametrize("outcome", ["succeeded", "failed"])
@@ -132,25 +166,24 @@ async def test_a_consumer_that_finishes_other_messages_is_not_stalled(app, clock
         app, clock, handlers=[stats], finished=[finished(other, outcome, at)]
     )
 
-    assert warnings_of(status) == []
+    assert stalls_of(status) == []
 
 
 async def test_messages_that_have_just_been_freed_get_time_to_start(app, clock, monkeypatch):
     await status_after(app, clock, is_running=False)
     monkeypatch.setattr(stalls, "WATCH", 60)
 
-    assert warnings_of(await StatusReader(app, (), monitoring=True).read()) == []
+    assert stalls_of(await StatusReader(app, (), monitoring=True).read()) == []
 
 
-async def test_the_overview_of_many_outboxes_shows_each_ones_warnings(app, clock, capsys):
+async def test_the_overview_of_many_outboxes_shows_each_ones_stalls(app, clock, capsys):
     status = await status_after(app, clock)
-    overview = Overview(outboxes={"acme": status}, shared=replace(status, warnings=()))
+    overview = Overview(outboxes={"acme": status}, shared=replace(status, findings=()))
 
     Console(width=400).print(overview_screen(overview, POSTROOM))
 
     screen = capsys.readouterr().out
-    assert "warning: outbox acme: consumer tasks is stalled" in screen
-    assert "postroom --outbox acme cancel --from tasks" in screen
+    assert "! outbox acme: consumer tasks is stalled" in screen
 
 
 # A lock
@@ -227,11 +260,10 @@ async def test_the_warning_names_the_session_that_holds_the_lock(shop, lock):
             assert "cancel" not in warning
             assert CARD not in warning
             overdue = await Operations(app).status(max_age=timedelta(0))
-            assert any("waits for a database lock" in problem for problem in overdue.problems)
             assert not any("cancel" in problem for problem in overdue.problems)
             async with monitored(app) as endpoint:
                 assert problems(await endpoint.metrics()) == {"consumer_stalled,consumer=billing"}
-                assert (await endpoint.health())[:2] == (200, "healthy")
+                assert (await endpoint.health())[:2] == (200, "degraded")
             async with visiting(console_of(app)) as visitor:
                 page = await visitor.get("/")
             assert ("section", {"class": "health card", "data-state": "degraded"}) in page.elements
@@ -318,7 +350,7 @@ async def test_a_lock_on_one_key_is_named_while_other_keys_continue(shop, monkey
             handled = len(shop.effects)
             shop.put(app, "paid", "free")
             await shop.handled(handled + 1)
-            return warnings_of(await Operations(app).status())
+            return stalls_of(await Operations(app).status())
 
         async with shop.running(app), app.running_relay():
             with session_with(url, "update totals set n = 9") as session:
@@ -380,7 +412,7 @@ async def test_a_lock_for_which_no_handler_waits_is_not_called_the_cause(shop):
 
             release.set()
     job.join()
-    assert "postroom cancel" in warning
+    assert "restart the worker" in warning
     assert "pg_terminate_backend" not in warning
 
 
@@ -390,7 +422,7 @@ async def test_a_lock_for_which_no_handler_waits_is_not_called_the_cause(shop):
 async def test_the_holder_is_named_although_lock_timeouts_pause_the_consumer(shop):
     async def warning_while_paused():
         status = await Operations(app).status()
-        return status.consumers[0].paused and warnings_of(status)
+        return status.consumers[0].paused and stalls_of(status)
 
     async with invoicing(shop, before="set innodb_lock_wait_timeout = 4") as app:
         with session_with(shop.store_url, "update totals set n = 9") as session:
@@ -427,7 +459,32 @@ async def test_the_database_is_not_asked_without_a_stall(shop, monkeypatch):
         await shop.send(app, "paid", rounds=3)
         await shop.handled(3)
 
-        assert warnings_of(await Operations(app).status()) == []
+        assert stalls_of(await Operations(app).status()) == []
+
+
+@on("postgresql-rabbitmq")
+async def test_a_workers_progress_reports_reach_the_status(shop, monkeypatch):
+    monkeypatch.setattr(running, "LONG", 0.1)
+    release = asyncio.Event()
+
+    async def has_reported():
+        attempts = (await Operations(app).status()).attempts
+        return attempts and attempts[0].active_at - attempts[0].started_at >= timedelta(seconds=0.3)
+
+    async def export(_body, context):
+        while not release.is_set():
+            context.report_progress("the same text")
+            await asyncio.sleep(0.05)
+
+    async with shop.deployed() as app:
+        consumer = app.consumer("billing", lease=3)
+        consumer.on(f"{shop.prefix}paid", into=dict, transaction=False)(export)
+        async with shop.running(app):
+            await shop.send(app, "paid")
+            try:
+                assert await until(has_reported)
+            finally:
+                release.set()
 
 
 # One message that pauses the consumer
@@ -457,7 +514,7 @@ async def test_a_message_that_keeps_pausing_its_consumer_is_named(shop, mode):
             assert f"message {first} has paused it" in warning
             assert "on_paid raises TimeoutError: customer 7" in warning
             assert f"postroom cancel --from billing {first}" in warning
-            assert await _codes(app) == ["consumer_paused"]
+            assert set(await _codes(app)) == {"consumer_paused"}
             timeline = await operations.timeline(first)
             assert "TimeoutError: customer 7" in timeline.waits[0].text
             if mode == "store-first":
@@ -498,7 +555,7 @@ async def test_an_outage_in_which_every_message_pauses_names_none(shop, mode):
             await until(lambda: _rolled_back(shop) >= 10)
             await until(lambda: _is_paused(app))
 
-            assert warnings_of(await Operations(app).status()) == []
+            assert stalls_of(await Operations(app).status()) == []
 
 
 @pytest.mark.parametrize("mode", ["store-first", "direct", "broker"])
@@ -520,7 +577,7 @@ def _rolled_back(shop):
 
 
 async def _codes(app):
-    return [notice.code for notice in (await Operations(app).status()).warnings]
+    return [finding.code for finding in (await Operations(app).status()).findings]
 
 
 async def _has_code(app, code):

@@ -77,7 +77,7 @@ def doctor(
             fix = fix_for_program(fix, program)
             entry = {"about": finding.about, "problem": for_program(problem, program), "cure": fix}
             entries.append({**({"outboxes": names} if many else {}), **entry})
-            text = f"{finding.about}: {problem}"
+            text = f"{finding.about}: {problem}" if finding.about else problem
             lines.append(f"{prefix} {about(names, text) if names else text}")
             lines += [f"  -> {fix}"] if fix else []
         document[kind] = entries

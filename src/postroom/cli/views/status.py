@@ -10,7 +10,7 @@ from rich.console import Group, RenderableType
 from rich.text import Text
 
 from postroom.broker import QueueStatus
-from postroom.checks.finding import POSTROOM, Program
+from postroom.checks.finding import Program
 from postroom.cli.outboxes import about, outboxes_by_item
 from postroom.cli.output import age, build_table, format_time, printable, reworded
 from postroom.message import State
@@ -19,7 +19,7 @@ from postroom.operations.notices import with_outbox_option
 from postroom.operations.running import running_for
 from postroom.operations.status import skips
 from postroom.operations.status.model import Overview
-from postroom.operations.status.problems import sentence_of
+from postroom.operations.status.problems import StatusFinding
 from postroom.operations.status.totals import totals
 from postroom.policies.route import DEFAULT_BROKER, type_title
 from postroom.store import Pause
@@ -84,8 +84,20 @@ def status_document(status: Status, outbox: str | None = None) -> dict[str, Any]
         "broker": _broker_document(status.brokers[0]),
         "brokers": {broker.name: _broker_document(broker) for broker in status.brokers[1:]},
         "problems": [finding.sentence(outbox) for finding in status.findings],
-        "warnings": _notices(status, "warning", outbox),
+        "findings": [_finding_document(finding, outbox) for finding in status.findings],
+        "warnings": _notices(status, "warning"),
         "notes": _notices(status, "note"),
+    }
+
+
+def _finding_document(finding: StatusFinding, outbox: str | None) -> dict[str, Any]:
+    return {
+        "code": finding.code,
+        "severity": finding.severity,
+        "about": finding.about,
+        "problem": finding.problem,
+        "cure": finding.rendered(outbox).fix,
+        "link": finding.link,
     }
 
 
@@ -152,7 +164,7 @@ def status_screen(status: Status, outbox: str | None, program: Program) -> Rende
         Text(),
         *([routes, Text()] if status.needs_broker else []),
         *tables(status),
-        *_problem_lines(status, [*problems, *_warnings(status, outbox, program)]),
+        *_problem_lines(status, [*problems, *_warnings(status)]),
     )
 
 
@@ -199,15 +211,12 @@ def _skip_notes(status: Status) -> list[str]:
     return [notice.message for notice in status.warnings if notice.code == skips.CODE]
 
 
-def _notices(
-    status: Status, level: str, outbox: str | None = None, program: Program = POSTROOM
-) -> list[str]:
-    notices = (notice for notice in status.warnings if notice.level == level)
-    return [sentence_of(notice, outbox, program) for notice in notices]
+def _notices(status: Status, level: str) -> list[str]:
+    return [notice.message for notice in status.warnings if notice.level == level]
 
 
-def _warnings(status: Status, outbox: str | None, program: Program) -> list[str]:
-    return [f"warning: {text}" for text in _notices(status, "warning", outbox, program)]
+def _warnings(status: Status) -> list[str]:
+    return [f"warning: {text}" for text in _notices(status, "warning")]
 
 
 def _seconds(since: datetime | None, now: datetime) -> float | None:
@@ -378,11 +387,11 @@ def overview_screen(overview: Overview, program: Program) -> RenderableType:
     readable: dict[str | None, Status] = {
         name: status for name, status in overview.outboxes.items() if isinstance(status, Status)
     }
-    problems += _warnings(overview.shared, None, program)
+    problems += _warnings(overview.shared)
     problems += [
         f"warning: outbox {name}: {text}"
         for name, status in readable.items()
-        for text in _notices(status, "warning", name, program)
+        for text in _notices(status, "warning")
     ]
     notes = [f"outbox {name}: {note}" for name in readable for note in _skip_notes(readable[name])]
     return Group(

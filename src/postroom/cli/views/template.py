@@ -61,7 +61,7 @@ _REST = """\
 # ten seconds, unless you set another, such as interval = "1m".
 
 # How long running handlers may continue after SIGTERM before they are cancelled and rolled back.
-# Keep it below your platform's limit (30s on Kubernetes). Without it, there is no limit.
+# Keep it below your platform's limit (30s on Kubernetes).
 grace = "25s"
 
 [relay]

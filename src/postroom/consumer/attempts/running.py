@@ -138,6 +138,7 @@ class RunningAttempts:
                 seconds=now - attempt.started,
                 is_long=now - attempt.started > self.long_after,
                 limit=self.limit(attempt),
+                progress_at=attempt.scope.progress_at if attempt.scope else None,
             )
             for attempt in sorted(self.attempts.copy(), key=lambda attempt: attempt.started)
             if attempt.registration is not None and attempt.started < math.inf

@@ -18,6 +18,7 @@ from postroom.store.workers import Worker
 SET_CONCURRENCY = (
     "set `concurrency=8`, if its handlers lock the shared rows that they read and then change"
 )
+RESTART_IF_HUNG = "if it hangs, restart its worker, which runs the message again"
 _SAMPLED = 100
 """How many rows are read, besides the running ones, to find the oldest that waits."""
 
@@ -28,8 +29,8 @@ def hung_attempts(
     """Yield the attempts past their own limit or, without one, past `default`."""
     about = f"consumer {inbox.name}"
     for attempt in inbox.attempts:
-        age = now - attempt.started_at
-        if not is_overdue(age.total_seconds(), attempt.limit, default):
+        age, silent = now - attempt.started_at, now - attempt.active_at
+        if not is_overdue(age.total_seconds(), silent.total_seconds(), attempt.limit, default):
             continue
         limit = attempt.limit
         beyond = "" if limit is None else f", beyond its limit of {span(timedelta(seconds=limit))}"
@@ -39,6 +40,7 @@ def hung_attempts(
             about=about,
             problem=f"a handler has been running for {span(age)}{beyond}: "
             f"{attempt.handler} in {attempt.process}",
+            fix=f"{RESTART_IF_HUNG}; if the same message hangs again, make it a dead letter",
             command=("cancel", *options, *separator, shell.quote(attempt.message_id)),
             task=attempt.handler,
         )
@@ -46,7 +48,7 @@ def hung_attempts(
 
 def is_within_own_limit(attempt: RunningMessage, now: datetime) -> bool:
     """Return whether the attempt has a limit and has not passed it, so that waits are expected."""
-    return not is_overdue((now - attempt.started_at).total_seconds(), attempt.limit, timedelta.min)
+    return attempt.limit is not None and (now - attempt.started_at).total_seconds() <= attempt.limit
 
 
 def queue_waiting_since(queue: QueueStatus, status: Status, outbox: str | None) -> datetime | None:

@@ -40,8 +40,7 @@ from postroom.operations.passive import can_browse, ping
 from postroom.operations.sources import Database, Sources
 from postroom.operations.status import advice, losses, skips, upgrade
 from postroom.operations.status.gaps import NOT_CHECKED
-from postroom.operations.status.health import unconsumed_queues
-from postroom.operations.status.problems import ProblemCode, StatusNotice
+from postroom.operations.status.problems import ProblemCode, StatusFinding, with_code
 from postroom.operations.status.reader import StatusReader
 from postroom.policies.route import DEFAULT_BROKER
 from postroom.settings import APPLICATIONS_DATABASE, PREFIX, Settings
@@ -50,7 +49,6 @@ from postroom.stores.sqlite_paths import CANNOT_OPEN
 
 _SAMPLED = 1000
 """How many outbox rows are read for their topics."""
-_SEE_STATUS = "see `{}` for details, and `postroom --help` for the repair commands"
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -144,12 +142,10 @@ def _skipped(brokers: Mapping[str, Broker], consumers: Sequence[Consumer]) -> It
 
 def _as_finding(notice: Notice) -> Finding | None:
     """Return a warning or note of the status, unless a check reports the same."""
-    if isinstance(notice, StatusNotice) and notice.finding:
-        return notice.finding
-    if notice.code == ProblemCode.POSSIBLE_GAP:
-        return Finding(about="status", problem=notice.message, severity="warning")
     if notice.code == ProblemCode.SERVER_CHANGED:
         return Finding(about="store", problem=notice.message, severity="warning")
+    if notice.level == "warning" and notice.code != ProblemCode.REPLICATION_LAG:
+        return Finding(about="status", problem=notice.message, severity="warning")
     if notice.code in (advice.CODE, skips.CODE, NOT_CHECKED, losses.NOT_CHECKED):
         return Finding(about="status", problem=notice.message, severity="note")
     return None
@@ -170,7 +166,7 @@ class Checker:
         self._probe, self._passive = probe, sources.passive
         self._checked: list[str] = []
         self._findings: list[Finding] = []
-        self._health: Sequence[Finding] = ()
+        self._health: Sequence[StatusFinding] = ()
         self._routes_with_rows: Sequence[str] = ()
         self._unsent_rows: Sequence[Entry] = ()
         self._cutoffs: Sequence[PruneCutoff] = ()
@@ -193,15 +189,7 @@ class Checker:
             for health in self._health
             if not any(problem and problem in health.problem for problem in covered)
         )
-        findings += [
-            Finding(
-                about="status",
-                problem=health.sentence(outbox, program),
-                fix=_SEE_STATUS.format(" ".join(["postroom status", *paths.values()])),
-                consumer=health.consumer,
-            )
-            for health in uncovered
-        ]
+        findings += [health.rendered(outbox, program) for health in uncovered]
         problems, warnings, notes = (
             tuple(finding for finding in findings if finding.severity == severity)
             for severity in ("problem", "warning", "note")
@@ -331,12 +319,13 @@ class Checker:
                 async for finding in unsent_to_old_topics(self._sources, self._unsent_rows):
                     self._add(finding)
             self._health = [health for health in status.findings if health.severity == "problem"]
+            if self._sources.main.down:  # its consumers may only be paused
+                self._health = [one for one in self._health if one.code != ProblemCode.NO_WORKER]
             self._findings += [health for health in status.findings if health.severity != "problem"]
             self._findings += filter(None, map(_as_finding, status.warnings))
-            if not self._sources.main.down:  # its consumers would be paused
-                self._findings += unconsumed_queues(status, self._postroom.name, self._sources)
         except PostroomError as error:
-            self._health = [Finding(about="", problem=error.reason)]
+            down = Finding(about="status", problem=error.reason, fix=fix_for(error))
+            self._health = [with_code(ProblemCode.DATABASE_DOWN, down)]
 
     def _add(self, finding: Finding | None) -> None:
         if finding is not None:

@@ -20,7 +20,6 @@ from postroom.observe.metrics import Gauges, Labels, Metric, of_outbox
 from postroom.operations.groups import consumer_of_group, queue_size
 from postroom.operations.selection import live_relays
 from postroom.operations.status.attempts import queue_waiting_since
-from postroom.operations.status.health import unconsumed_queues
 from postroom.operations.status.model import (
     PENDING,
     BrokerStatus,
@@ -59,9 +58,9 @@ def gauges_of(
         values.add(metrics.BROKER_UP, (broker.name,), broker.error is None)
     if isinstance(status, Status):
         _add_outbox(values, status, routes)
-        _add_problems(values, status, outbox)
+        _add_problems(values, status)
         return dict(values.gauges)
-    _add_problems(values, root, outbox)
+    _add_problems(values, root)
     for _ in status.discovery:
         values.add_problem(ProblemCode.DISCOVERY_FAILED)
     for name, tenant in status.outboxes.items():
@@ -98,8 +97,8 @@ def _add_consumers(values: _Values, status: Status) -> None:
         values.add_queues(broker)
 
 
-def _add_problems(values: _Values, status: Status, outbox: str | None) -> None:
-    for finding in (*status.findings, *unconsumed_queues(status, outbox)):
+def _add_problems(values: _Values, status: Status) -> None:
+    for finding in status.findings:
         route, consumer = finding.route, finding.consumer
         if route and (inbox := consumer_of(route)) is not None:
             route, consumer = None, inbox

@@ -98,30 +98,6 @@ def shared_problems(host: AnyApp, brokers: Iterable[BrokerStatus]) -> Iterator[S
         yield with_code(ProblemCode.OUTBOX_ABANDONED, replace(ABANDONED, about=f"outbox {name}"))
 
 
-def unconsumed_queues(
-    status: Status, outbox: str | None, sources: Sources | None = None
-) -> Iterator[StatusFinding]:
-    """Yield the backlogs without a consumer, which `doctor` reports before they are overdue.
-
-    With `sources`, the fix fits a consumer that was renamed or removed.
-    """
-    stopped = _stopped_consumers(status)
-    for queue in (queue for broker in status.brokers for queue in broker.queues or ()):
-        if queue.group and queue.ready and _has_no_consumer(queue, status, outbox):
-            name = consumer_of_group(outbox, queue.group)
-            finding = StatusFinding(
-                code=ProblemCode.NO_WORKER,
-                about=f"group {queue.group}",
-                problem=f"{counted(queue.ready, 'message')} and no consumer is alive",
-                fix="run it",
-                command=("consume", CONSUMER_PATH),
-                consumer=name,
-            )
-            if sources is not None and name in stopped:
-                finding = _if_moved(finding, name, status, sources)
-            yield finding
-
-
 def _stopped_consumers(status: Status) -> set[str]:
     """Return those of these databases that have no worker; other groups are other services'."""
     return {inbox.name for inbox in status.consumers if not inbox.has_worker}
@@ -167,18 +143,25 @@ def _because(
     return StatusFinding(code=code, about=about, problem=problem, quoted=error, route=route)
 
 
-def _parked_keys(
+def _dead_letters(
     part: RouteStatus | ConsumerStatus, about: str, route: str, *options: str
 ) -> Iterator[StatusFinding]:
+    if dead := part.counts[State.DEAD]:
+        cause = part.dead_cause
+        because = f", {'the first ' if dead > 1 else ''}because {cause}" if cause else ""
+        finding = _problem(ProblemCode.DEAD_LETTERS, about, f"{dead} dead{because}", route=route)
+        yield replace(finding, quoted=cause, command=("dead", "list", *options))
     for key, message_id in part.parked:
         problem = f"key {printable(key)} is blocked by the dead letter {printable(message_id)}"
         separator = ["--"] if message_id.startswith("-") else []
         command = "dead", "replay", *options, *separator, shell.quote(message_id)
         finding = _problem(ProblemCode.DEAD_LETTERS, about, problem, *command, route=route)
-        yield replace(finding, fix="discard it, or fix its cause and run")
+        yield replace(finding, fix="fix its cause, and run")
     if part.parked and (more := part.blocked_keys - len(part.parked)) > 0:
         problem = counted(more, "more blocked key")
-        yield _problem(ProblemCode.DEAD_LETTERS, about, problem, "held", "list", *options)
+        yield _problem(
+            ProblemCode.DEAD_LETTERS, about, problem, "held", "list", *options, route=route
+        )
 
 
 def _pause_findings(part: RouteStatus | ConsumerStatus, *arguments: str) -> Iterator[StatusFinding]:
@@ -265,12 +248,7 @@ def _outbox_problems(
 ) -> Iterator[StatusFinding]:
     for route in status.routes:
         about = f"route {route.name}"
-        if dead := route.counts[State.DEAD]:
-            command = "dead", "list", "--route", route.name
-            yield _problem(
-                ProblemCode.DEAD_LETTERS, about, f"{dead} dead", *command, route=route.name
-            )
-            yield from _parked_keys(route, about, route.name, "--route", route.name)
+        yield from _dead_letters(route, about, route.name, "--route", route.name)
         if route.operator_pause:
             yield from _pause_findings(route, "--route", route.name)
             continue
@@ -310,17 +288,14 @@ def _consumer_problems(
     about, route = f"consumer {inbox.name}", inbox_route(inbox.name)
     option = sources.consumer_option(inbox.name)
     yield from _pause_findings(inbox, inbox.name, *option)
-    if dead := inbox.counts[State.DEAD]:
-        command = "dead", "list", "--from", inbox.name, *option
-        yield _problem(ProblemCode.DEAD_LETTERS, about, f"{dead} dead", *command, route=route)
-        yield from _parked_keys(inbox, about, route, "--from", inbox.name, *option)
+    yield from _dead_letters(inbox, about, route, "--from", inbox.name, *option)
     stored = sum(inbox.counts[state] for state in PENDING)
     if stored and not inbox.has_worker and (_is_due(inbox) or not limits.on_demand):
         are = f"{counted(stored, 'message')} {'are' if stored > 1 else 'is'}"
         finding = _problem(
             ProblemCode.NO_WORKER, "", f"{are} stored for {about}, which is not running"
         )
-        finding = finding if _is_due(inbox) else replace(finding, fix=_ON_DEMAND)
+        finding = replace(finding, fix="start its worker" if _is_due(inbox) else _ON_DEMAND)
         yield _if_moved(finding, inbox.name, status, sources)
     if not inbox.operator_pause:
         for error in inbox.errors:
@@ -338,7 +313,8 @@ def _consumer_problems(
             yield _problem(ProblemCode.CONSUMER_BEHIND, about, problem)
     if inbox.paused:
         reason = inbox.pause_reason or "a dependency is unavailable (see its log)"
-        yield _because(ProblemCode.CONSUMER_PAUSED, about, "paused by an outage", reason)
+        paused = _because(ProblemCode.CONSUMER_PAUSED, about, "paused by an outage", reason)
+        yield replace(paused, fix="it resumes when that is repaired")
     yield from hung_attempts(inbox, now, limits.max_queue_age, ("--from", inbox.name, *option))
 
 
@@ -418,12 +394,12 @@ def _queue_problems(
         name = consumer_of_group(outbox, queue.group)
         since = queue_waiting_since(queue, status, outbox)
         if not queue.group:
-            yield _problem(
-                ProblemCode.NO_SUBSCRIPTION, f"topic {queue.topic}", f"{ready} and no subscriber"
-            )
-        elif queue.ready and unconsumed and queue.oldest_at is None:
-            # The broker reports no age, so the messages may be old.
+            problem = f"{ready} and no subscriber"
+            finding = _problem(ProblemCode.NO_SUBSCRIPTION, f"topic {queue.topic}", problem)
+            yield replace(finding, fix="start its consumer")
+        elif queue.ready and unconsumed and not (limits.on_demand and queue.oldest_at):
             finding = _problem(ProblemCode.NO_WORKER, about, f"{ready}{unconsumed}", consumer=name)
+            finding = replace(finding, fix="run it", command=("consume", CONSUMER_PATH))
             yield _if_moved(finding, name, status, sources) if name in stopped else finding
         elif since and (age := status.at - since) > limits.max_queue_age:
             problem = f"the oldest message{of_topic} has waited for {span(age)}{unconsumed}"

@@ -42,6 +42,8 @@ class RouteStatus:
     """A sample of the reasons why messages wait for a retry."""
     dead_since: datetime | None = None
     """When the oldest dead message became dead."""
+    dead_cause: str = ""
+    """The error of the first dead message, with `*` in place of its values."""
     blocked_keys: int = 0
     parked: Sequence[ParkedKey] = ()
     """The first few keys that dead letters block, oldest first."""
@@ -68,6 +70,8 @@ class ConsumerStatus:
     """The number of inbox ids."""
     dead_since: datetime | None = None
     """When the oldest dead message became dead."""
+    dead_cause: str = ""
+    """The error of the first dead message, with `*` in place of its values."""
     blocked_keys: int = 0
     parked: Sequence[ParkedKey] = ()
     """The first few keys that dead letters block, oldest first."""
@@ -261,7 +265,11 @@ class Overview:
             return status.findings
         # A driver's error has its suggested command in the text.
         problem = with_outbox_option(status, name)
-        return [StatusFinding(code=ProblemCode.DATABASE_DOWN, about="", problem=problem)]
+        return [
+            StatusFinding(
+                code=ProblemCode.DATABASE_DOWN, about="", problem=problem
+            ).with_next_step()
+        ]
 
     def problems_of(self, name: str) -> Sequence[str]:
         """Return the problems of one outbox."""

@@ -4,10 +4,11 @@ Each code needs a rule in `observe/alerts.yml`, a section in the runbook and a r
 of the metrics; `tests/observe/test_alerts.py` checks all three.
 """
 
-from dataclasses import asdict, dataclass
+from dataclasses import asdict, dataclass, replace
 from enum import StrEnum, auto
+from typing import Self
 
-from postroom.checks.finding import POSTROOM, Finding, Program
+from postroom.checks.finding import Finding
 from postroom.operations.notices import Notice
 
 
@@ -43,12 +44,30 @@ class ProblemCode(StrEnum):
     WORKER_RESTARTS = auto()
 
 
+_ALERTS = {
+    ProblemCode.DATABASE_DOWN: "notmonitored",
+    ProblemCode.ROUTE_PAUSED: "brokerdown",
+    ProblemCode.SERVER_CHANGED: "failover",
+}
+"""The alerts that are not named after their code."""
+
+
 @dataclass(frozen=True, slots=True, kw_only=True)
 class StatusFinding(Finding):
     """A problem of the status; its code, `route`, `consumer` and `task` are the gauge's labels."""
 
     code: ProblemCode
     task: str = ""
+
+    @property
+    def link(self) -> str:
+        """The section of the manual's runbook that explains this kind of problem."""
+        alert = _ALERTS.get(self.code, self.code.replace("_", ""))
+        return f"guides/runbook.md#postroom{alert}"
+
+    def with_next_step(self) -> Self:
+        """Return it with the runbook as its next step, unless it has a better one."""
+        return self if self.fix or self.command else replace(self, fix=f"see docs/{self.link}")
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -57,22 +76,6 @@ class StatusNotice(Notice):
 
     code: ProblemCode
     consumer: str | None = None
-    finding: StatusFinding | None = None
-    """The message, with its quoted error and its command separate."""
-
-
-def as_notice(finding: StatusFinding) -> StatusNotice:
-    """Return the finding as a warning that leaves the status healthy."""
-    message = finding.sentence()
-    return StatusNotice(
-        code=finding.code, message=message, consumer=finding.consumer, finding=finding
-    )
-
-
-def sentence_of(notice: Notice, outbox: str | None = None, program: Program = POSTROOM) -> str:
-    """Return the message of a notice, with its command for this outbox."""
-    finding = notice.finding if isinstance(notice, StatusNotice) else None
-    return notice.message if finding is None else finding.sentence(outbox, program)
 
 
 def with_code(code: ProblemCode, finding: Finding) -> StatusFinding:

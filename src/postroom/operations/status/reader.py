@@ -32,6 +32,7 @@ from postroom.errors import (
 )
 from postroom.message import State
 from postroom.observe.worker_reports import WATCH, stall_of
+from postroom.operations.dead.causes import cause_of
 from postroom.operations.groups import introduce, own_queues, tenant_of_queue
 from postroom.operations.members import (
     AnyApp,
@@ -70,12 +71,12 @@ from postroom.operations.status.model import (
     RouteStatus,
     Status,
 )
-from postroom.operations.status.problems import ProblemCode, StatusFinding, as_notice, with_code
+from postroom.operations.status.problems import ProblemCode, StatusFinding, with_code
 from postroom.operations.status.queue_ages import QueueAges
 from postroom.operations.status.readings import SharedReading
 from postroom.operations.status.schedules import read_runs, read_schedules
 from postroom.operations.status.skips import skip_notices
-from postroom.operations.status.stalls import Stalls, with_causes
+from postroom.operations.status.stalls import Stalls, without_explained
 from postroom.outboxes.discovery import reason_of
 from postroom.outboxes.member import Member, unnamed_member
 from postroom.policies.route import DEFAULT_BROKER
@@ -255,12 +256,12 @@ class StatusReader:
         all_logs = [log for logs in self._gap_logs.values() for log in logs.values()]
         status = replace(status, gaps=find_gaps(status, sources, own_logs, all_logs))
         own = (*gap_findings(status, sources), *health.find_problems(status, sources, self._limits))
-        stalls = [stall.with_path(self.paths) for stall in await self._stalls.find(status, sources)]
+        stalls = await self._stalls.find(status, sources)
         findings = tuple(
-            finding.with_path(self.paths) for finding in (*with_causes(own, stalls), *shared)
+            finding.with_path(self.paths).with_next_step()
+            for finding in (*stalls, *without_explained(own, stalls), *shared)
         )
         warnings = (
-            *map(as_notice, stalls),
             *status.warnings,
             *health.worker_notices(status, sources.consumers, self._limits),
             *gap_notices(status, sources),
@@ -620,11 +621,17 @@ async def _route_status(
         counts=counts,
         oldest_at=due_since.get(route),
         dead_since=stats.dead_since.get(route),
+        dead_cause=await _dead_cause(store, route) if counts[State.DEAD] else "",
         blocked_keys=blocked_keys,
         parked=await _parked(store, route) if counts[State.DEAD] and blocked_keys else (),
         errors=tuple(sorted({first_line(row.error) for row in rows if row.error})[:_MAX_ERRORS]),
         operator_pause=pauses.get(route),
     )
+
+
+async def _dead_cause(store: Store, route: str) -> str:
+    rows = await store.find(Query(states=(State.DEAD,), route=route), limit=1)
+    return next((cause_of(row.error) for row in rows if row.error), "")
 
 
 async def _parked(store: Store, route: str) -> tuple[ParkedKey, ...]:

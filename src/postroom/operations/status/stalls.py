@@ -1,14 +1,12 @@
-"""Warn of a consumer that finishes nothing although work waits, and say what holds it up.
+"""Report a consumer that finishes nothing although work waits, and say what holds it up.
 
-These are warnings, because the limits in `HealthOptions` decide when a delay is a problem.
-
-A pause, a rate limit and an attempt within its `timeout` or `time_limit` are no stall. A wait for a
-database lock is also reported while other keys continue: after 45 seconds or, if the handler has a
-time limit, when its retry waits for the lock. Cancelling does not help then, because the next
-message waits for the same lock.
+A pause, a rate limit, and an attempt that reports progress or is within its `timeout` or
+`time_limit` are no stall. A wait for a database lock is also reported while other keys continue:
+after 45 seconds or, if the handler has a time limit, when its retry waits for the lock. Cancelling
+does not help then, because the next message waits for the same lock.
 
 PostgreSQL tells exactly which session blocks the handlers' transactions, and the age of another
-role's session needs `pg_read_all_stats`. For MySQL and MariaDB, the warning lists up to three
+role's session needs `pg_read_all_stats`. For MySQL and MariaDB, the finding lists up to three
 sessions that are old enough to have the lock.
 """
 
@@ -48,14 +46,16 @@ class _Case(Enum):
     WORKING = auto()
     STUCK = auto()
     """Messages wait behind handlers that do not finish."""
+    MOSTLY_STUCK = auto()
+    """The same for most slots, as after an operator has freed one."""
     IDLE = auto()
     """Messages wait, and no handler runs. They may be new, so a later reading decides."""
     MAYBE_LOCKED = auto()
     """A stall only if a database lock explains it."""
 
 
-class _LockStall(StatusFinding):
-    """The warning of a stall that a database lock causes."""
+class _SharedStall(StatusFinding):
+    """A stall whose cause lies outside the running messages: a lock, or all of them hang."""
 
 
 class Stalls:
@@ -68,7 +68,7 @@ class Stalls:
         """Set when only a later reading can tell whether a consumer starts its work."""
 
     async def find(self, status: Status, sources: Sources) -> list[StatusFinding]:
-        """Return a warning for each stall; only a suspected one causes a query."""
+        """Return a finding for each stall; only a suspected one causes a query."""
         findings: list[StatusFinding] = []
         for inbox in status.consumers:
             if inbox.operator_pause:
@@ -102,6 +102,8 @@ class Stalls:
         if case is _Case.MAYBE_LOCKED and not locks.is_cause:
             return None
         problem = f"nothing has been handled for {span(status.at - since)}"
+        if case is _Case.MOSTLY_STUCK:
+            problem = f"most of its handlers have not finished in {span(status.at - since)}"
         if waiting:
             problem += f", and {counted(waiting, 'message')} {'wait' if waiting > 1 else 'waits'}"
         return _stall_finding(inbox, problem, locks, sources)
@@ -124,10 +126,14 @@ def _classify(
     has_overdue_work = is_overdue and waiting and not inbox.paused
     only_fails = finished_at > succeeded_at and now - succeeded_at >= STALLED_AFTER
     has_more_work = waiting or inbox.counts[State.WAITING] or inbox.paused
-    is_full = len(inbox.attempts) >= sum(worker.concurrency for worker in workers)
+    slots = sum(worker.concurrency for worker in workers)
+    is_full = len(inbox.attempts) >= slots
+    hung = [start for start in starts if now - start >= STALLED_AFTER]
+    most_hang = len(hung) > max(slots / 2, 1) and waiting and not inbox.paused
     cases = (
         (has_overdue_work and starts, _Case.STUCK, since),
         (has_overdue_work and not (inbox.attempts or _may_wait(workers)), _Case.IDLE, since),
+        (most_hang, _Case.MOSTLY_STUCK, max(hung, default=now)),
         # Timeouts free the slots without any progress.
         (only_fails and inbox.attempts and has_more_work, _Case.MAYBE_LOCKED, succeeded_at),
         # A broker may not count the messages that it has delivered in advance.
@@ -137,20 +143,17 @@ def _classify(
 
 
 def _unlimited_starts(inbox: ConsumerStatus, now: datetime) -> list[datetime]:
-    """Return the start of each running attempt that is not within a limit of its own."""
-    return [one.started_at for one in inbox.attempts if not is_within_own_limit(one, now)]
+    """Return the start or last progress of each attempt that is not within a limit of its own."""
+    return [one.active_at for one in inbox.attempts if not is_within_own_limit(one, now)]
 
 
-def with_causes(
+def without_explained(
     findings: Sequence[StatusFinding], stalls: Sequence[StatusFinding]
 ) -> Iterator[StatusFinding]:
-    """Replace the advice to cancel a handler that waits for a lock, because that frees nothing."""
-    locked = {stall.consumer for stall in stalls if isinstance(stall, _LockStall)}
+    """Leave out the slow handlers that a stall explains; their own advice would not help."""
+    explained = {stall.consumer for stall in stalls if isinstance(stall, _SharedStall)}
     for finding in findings:
-        if finding.code is ProblemCode.HANDLER_SLOW and finding.consumer in locked:
-            fix = "it probably waits for a database lock; see the consumer's warning"
-            yield replace(finding, command=(), fix=fix)
-        else:
+        if finding.code is not ProblemCode.HANDLER_SLOW or finding.consumer not in explained:
             yield finding
 
 
@@ -176,10 +179,11 @@ def _waiting(inbox: ConsumerStatus, queues: Sequence[QueueStatus]) -> int:
 
 
 def _last_progress(workers: Sequence[Worker], *, with_failures: bool) -> datetime:
-    """Return when a message was last finished or skipped, or else the live workers' start."""
+    """Return the last finished or skipped message or progress report, or the workers' start."""
     times = [min(worker.started_at for worker in workers if worker.is_alive)]
     for worker in workers:
         times += [skipped.last_at for skipped in worker.skipped]
+        times += filter(None, (attempt.progress_at for attempt in worker.running))
         times += filter(None, (stats.last_success_at for stats in worker.handlers))
         if with_failures:
             times += [attempt.finished_at for attempt in worker.finished]
@@ -196,7 +200,7 @@ def _may_wait(workers: Sequence[Worker]) -> bool:
 async def _partial_stall(
     inbox: ConsumerStatus, now: datetime, sources: Sources
 ) -> StatusFinding | None:
-    """Return a warning if a lock holds up some keys while the others continue."""
+    """Return a finding if a lock holds up some keys while the others continue."""
     suspects = [attempt for attempt in inbox.attempts if _may_be_blocked(attempt, now)]
     if not suspects:
         return None
@@ -213,7 +217,7 @@ def _may_be_blocked(attempt: RunningMessage, now: datetime) -> bool:
     # With a timeout, a lock shows as one long retry after another.
     if attempt.attempt > 1:
         return True
-    return now - attempt.started_at >= STALLED_AFTER and not is_within_own_limit(attempt, now)
+    return now - attempt.active_at >= STALLED_AFTER and not is_within_own_limit(attempt, now)
 
 
 async def _lock_holders(inbox: ConsumerStatus, sources: Sources, age: timedelta) -> LockHolders:
@@ -228,7 +232,6 @@ async def _lock_holders(inbox: ConsumerStatus, sources: Sources, age: timedelta)
 def _stall_finding(
     inbox: ConsumerStatus, problem: str, locks: LockHolders, sources: Sources
 ) -> StatusFinding:
-    command: tuple[str, ...] = ()
     sessions = (" and " if locks.is_exact else " or ").join(map(_session, locks.holders))
     if locks.is_cause:
         held = "held" if locks.is_exact else "probably held"
@@ -241,16 +244,15 @@ def _stall_finding(
         oldest = inbox.attempts[0]
         problem += f". Its longest attempt is {oldest.handler} in {oldest.process}"
         fix = (
-            "if the handler may take that long, give it a `timeout` or `time_limit`; if it hangs, "
-            "make its message a dead letter"
+            "if handlers may take that long, let them call `context.report_progress`, or give them "
+            "a `timeout`; if they hang, restart the worker, which runs their messages again"
         )
         if all(worker.concurrency == 1 for worker in inbox.workers if worker.is_alive):
             problem += ", and its handlers run one at a time"
-            fix = f"to run other keys beside a slow handler, {SET_CONCURRENCY}; {fix}"
-        command = _cancel(inbox, oldest.message_id, sources)
+            fix += f"; to run other keys beside a slow handler, {SET_CONCURRENCY}"
     else:
         problem += ". No handler has started"
-        fix = "see its workers' logs, check that their pools have free connections, or restart them"
+        fix = "see its workers' logs; if their pools have no free connection, restart the workers"
     if locks.holders and not locks.is_cause:
         problem += f". If handlers open connections of their own, {sessions} may block those"
     if locks.missing_grant:
@@ -258,8 +260,8 @@ def _stall_finding(
         problem += f". This role may not see {hidden}: grant it {locks.missing_grant}"
     elif locks.has_failed:
         problem += ". The database did not tell whether it waits for a lock"
-    kind = _LockStall if locks.is_cause else StatusFinding
-    return _warning(inbox, problem, fix, command, sources, kind=kind)
+    kind = _SharedStall if locks.is_cause or len(inbox.attempts) > 1 else StatusFinding
+    return _finding(inbox, problem, fix, (), sources, kind=kind)
 
 
 def _session(holder: LockHolder) -> str:
@@ -278,11 +280,11 @@ def _pausing_findings(
             f"{span(now - message.first_at)}, because {message.handler} raises {message.error}"
         )
         fix = (
-            'if only this message fails, take its error out of errors={...: "pause"} so that it '
-            "is retried, or make it a dead letter"
+            "restore what the error names; if only this message fails, take its error out of "
+            'errors={...: "pause"} so that it is retried, or make it a dead letter'
         )
         command = _cancel(inbox, message.message_id, sources)
-        finding = replace(_warning(inbox, problem, fix, command, sources), quoted=message.error)
+        finding = replace(_finding(inbox, problem, fix, command, sources), quoted=message.error)
         # Without another success, it may be an outage, which must not fire a second alert.
         code = finding.code if message.others_succeed else ProblemCode.CONSUMER_PAUSED
         yield replace(finding, code=code)
@@ -294,7 +296,7 @@ def _cancel(inbox: ConsumerStatus, message_id: str, sources: Sources) -> tuple[s
     return "cancel", "--from", inbox.name, *option, *separator, shell.quote(message_id)
 
 
-def _warning(
+def _finding(
     inbox: ConsumerStatus,
     problem: str,
     fix: str,
@@ -309,7 +311,6 @@ def _warning(
         about=f"consumer {inbox.name} is stalled",
         problem=problem,
         fix=fix,
-        severity="warning",
         command=command,
         consumer=inbox.name,
         store=None if home is None else home.url or "URL",

@@ -17,7 +17,7 @@ from postroom.operations.groups import consumer_of_group, queue_size
 from postroom.operations.notices import broker_title
 from postroom.operations.status.history import History, sample_of
 from postroom.operations.status.model import Overview
-from postroom.operations.status.problems import StatusNotice
+from postroom.operations.status.problems import StatusFinding
 from postroom.store import consumer_of
 from postroom.web.charts import Chart, chart, round_count, round_seconds, time_axis
 from postroom.web.context import Context
@@ -97,7 +97,7 @@ async def doctor(context: Context) -> Response:
     return context.render(
         "doctor.html",
         report=report,
-        findings=[finding for finding in report.findings if finding.about != "status"],
+        findings=[finding for finding in report.findings if not isinstance(finding, StatusFinding)],
         reasons=[_reason(context, finding) for finding in report.health],
     )
 
@@ -204,14 +204,13 @@ def _warnings(
         return
     for notice in status.warnings:
         if notice.level == "warning":
-            finding = notice.finding if isinstance(notice, StatusNotice) else None
-            yield _reason(context, finding or Finding(about="", problem=notice.message), outbox)
+            yield _reason(context, Finding(about="", problem=notice.message), outbox)
 
 
 def _reason(context: Context, finding: Finding, outbox: str | None = None) -> Reason:
     """Replace the command that a finding suggests with a link, if a page shows the same."""
     link, url = partial(context.url, route=finding.route, outbox=outbox or context.outbox), None
-    if finding.route and finding.quoted:
+    if finding.route and finding.quoted and finding.command[:1] != ("dead",):
         url = link("search", state="waiting")
     elif finding.command[:1] == ("cancel",) and not finding.quoted:
         if outbox or context.outbox or context.targets.names is None:
