@@ -2,10 +2,14 @@
 
 import getpass
 import sys
+import threading
 
 import typer
 
 from postroom.cli.exit_codes import CommandFailed, Exit
+
+asking = threading.Event()
+"""Set while the prompt waits for an answer, and so blocks the event loop."""
 
 
 def confirm(question: str, *, yes: bool) -> None:
@@ -19,9 +23,12 @@ def confirm(question: str, *, yes: bool) -> None:
             fix="pass --yes to confirm, or --dry-run to preview",
         )
     try:
+        asking.set()
         agreed = typer.confirm(question, err=True)
     except typer.Abort:
         agreed = False
+    finally:
+        asking.clear()
     if not agreed:
         raise CommandFailed(Exit.NOT_CONFIRMED, "nothing was changed")
 

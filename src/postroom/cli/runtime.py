@@ -6,7 +6,6 @@ import signal
 import sys
 import threading
 import time
-import traceback
 from collections.abc import (
     AsyncIterator,
     Awaitable,
@@ -41,7 +40,7 @@ from postroom.cli.application import (
     observers_of,
     settings_of_one,
 )
-from postroom.cli.confirmation import confirm
+from postroom.cli.confirmation import asking
 from postroom.cli.exit_codes import CommandFailed, InvalidUsage, exit_code_for
 from postroom.cli.loader import add_working_directory, load_consumer
 from postroom.cli.output import eprint
@@ -500,10 +499,10 @@ class _Interruption:
                 if isinstance(signal.getsignal(kind), cls):
                     signal.signal(kind, signal.SIG_DFL)
 
-    def __call__(self, number: int, frame: FrameType | None) -> None:
+    def __call__(self, number: int, _frame: FrameType | None) -> None:
         if self.number is None and self._task is not None:
             self.number, self._at = number, time.monotonic()
-            if any(one.f_code is confirm.__code__ for one, _ in traceback.walk_stack(frame)):
+            if asking.is_set():
                 raise asyncio.CancelledError  # the prompt blocks the loop
             self._task.cancel()
             self._task.get_loop().call_soon_threadsafe(lambda: None)  # wakes the selector
