@@ -13,7 +13,7 @@ from contextlib import AbstractAsyncContextManager, contextmanager, suppress
 from datetime import timedelta
 from typing import TYPE_CHECKING, Any, Protocol
 
-from postroom.connections.detect import trusted
+from postroom.connections.detect import trusted, unwrapped
 from postroom.connections.failures.outages import FAILED, FailedTransaction
 from postroom.connections.handlers.session_state import take_change, watch_roles
 from postroom.connections.paramstyle import bind
@@ -200,13 +200,12 @@ class PooledTransaction:
     async def _commit(self) -> None:
         """Raise if the server would roll back instead, which asyncpg ignores."""
         bare = _bare(self._connection)
-        # Check the class too: a proxy can expose an attribute that it cannot set.
-        if hasattr(type(bare), "_top_xact") and bare._top_xact is self._transaction:  # noqa: SLF001
+        if bare is not None and bare._top_xact is self._transaction:  # noqa: SLF001
             # `transaction.commit` hides the command tag, so it needs one more round trip.
             bare._top_xact = None  # noqa: SLF001 - as the transaction itself does
             if await bare.execute("COMMIT") != "COMMIT":
                 raise FailedTransaction(FAILED)
-        else:
+        else:  # a savepoint in a test's transaction, or a lost connection
             await self._connection.execute("select 1")  # raises in a failed transaction
             await self._transaction.commit()
 
@@ -251,12 +250,11 @@ async def _open(pool: Any, loop: asyncio.AbstractEventLoop) -> None:
     By default, asyncpg closes the pool permanently if the first connection fails, and binds it to
     the loop that was current at its creation. Its public API sets both only in the constructor.
     """
-    if not getattr(pool, "_initialized", True) and not getattr(pool, "_initializing", False):
-        for name, value in (("_initsize", 0), ("_loop", loop)):
-            if hasattr(pool, name):
-                setattr(pool, name, value)
-    from asyncpg import InterfaceError
+    from asyncpg import InterfaceError, Pool
 
+    is_asyncpgs = isinstance(pool, Pool)
+    if is_asyncpgs and not (pool._initialized or pool._initializing):  # noqa: SLF001
+        pool._initsize, pool._loop = 0, loop  # noqa: SLF001
     if hasattr(pool, "__await__"):
         try:
             await pool
@@ -287,8 +285,9 @@ async def _released(pool: AsyncpgPool, connection: Any) -> None:
 
 
 def _bare(connection: Any) -> Any:
-    """Return the connection behind a pool's proxy; None after it was released."""
-    return getattr(connection, "_con", connection)
+    """Return the connection behind any proxies; None after it was returned to its pool."""
+    connection = unwrapped(connection)
+    return getattr(connection, "_con", connection)  # only a pool's proxy has it
 
 
 async def _rolled_back(connection: Any, transaction: Any) -> bool:

@@ -81,17 +81,23 @@ async def in_transaction(driver: Any, execute: Execute) -> bool:
         if driver.errno() in mysql_errors.ROLLED_BACK:
             raise FailedTransaction(ROLLED_BACK)
         return not autocommit or await _keeps_savepoints(execute)
-    last = getattr(driver, "_result", None)
-    if last is not None and last.unbuffered_active:
+    if has_unread_rows(driver):
         raise PutRefused(_UNREAD)
     if not driver.server_status & _IN_TRANSACTION:
         return not autocommit
     # An error leaves no result and a stale status. PyMySQL also ignores the status of a SELECT.
+    last = driver._result  # noqa: SLF001
     if last is None or (autocommit and last.server_status is None):
         await execute("DO 0", {})
         if not driver.server_status & _IN_TRANSACTION:
             raise FailedTransaction(ROLLED_BACK)
     return True
+
+
+def has_unread_rows(driver: Any) -> bool:
+    """Return whether the client would drop the rest of a streamed result at its next statement."""
+    last = None if _package(driver) in ("", "MySQLdb") else driver._result  # noqa: SLF001
+    return last is not None and last.unbuffered_active
 
 
 async def _keeps_savepoints(execute: Execute) -> bool:
@@ -127,8 +133,8 @@ def is_open(driver: Any) -> bool:
 
 def socket_of(driver: Any) -> int:
     """Return the file descriptor of a synchronous connection."""
-    descriptor: int = getattr(driver, "_sock", driver).fileno()
-    return descriptor
+    owner = driver._sock if _package(driver) == "pymysql" else driver  # noqa: SLF001
+    return int(owner.fileno())
 
 
 @contextmanager

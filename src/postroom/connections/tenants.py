@@ -113,10 +113,10 @@ def _database(connection: Any, client: str) -> Any:
     if client.startswith("psycopg"):
         return connection.info.dbname
     if client == "asyncpg":
-        return getattr(getattr(connection, "_params", None), "database", None)
-    if client in {"pymysql", "mysqlclient", "aiomysql", "asyncmy"}:
-        return getattr(connection, "db", None) or getattr(connection, "_db", None)
-    return None
+        return connection._params.database  # noqa: SLF001
+    if client == "asyncmy":
+        return connection._db  # noqa: SLF001
+    return connection.db if client in {"pymysql", "mysqlclient", "aiomysql"} else None
 
 
 def _search_path(connection: Any) -> tuple[str, ...]:

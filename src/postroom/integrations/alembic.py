@@ -168,7 +168,7 @@ def _fetch(migration: MigrationContext) -> Fetch | None:
 
 def _in_outer_transaction(migration: MigrationContext) -> bool:
     """Return whether Alembic runs in a transaction that it cannot commit."""
-    return bool(getattr(migration, "_in_external_transaction", False))
+    return migration._in_external_transaction  # noqa: SLF001
 
 
 def _run(migration: MigrationContext, steps: Iterable[Step]) -> None:

@@ -3,9 +3,8 @@
 import os
 from bisect import bisect_right
 from collections.abc import Callable, Iterable, Iterator, Sequence
-from contextlib import ExitStack, closing, contextmanager, suppress
+from contextlib import ExitStack, closing, contextmanager
 from functools import partial
-from importlib import import_module
 from math import inf
 from pathlib import Path
 from typing import Any, cast
@@ -19,6 +18,7 @@ from prometheus_client import (
 )
 from prometheus_client.core import GaugeMetricFamily
 from prometheus_client.core import Metric as Family
+from prometheus_client.mmap_dict import MmapedDict
 from prometheus_client.multiprocess import MultiProcessCollector, mark_process_dead
 from prometheus_client.registry import Collector
 
@@ -86,13 +86,12 @@ def forget_process(pid: int) -> None:
     folder = Path(os.environ["PROMETHEUS_MULTIPROC_DIR"])
     for kind in ("counter", "histogram", "summary"):
         if (ended := folder / f"{kind}_{pid}.db").exists():
-            with suppress(ImportError, AttributeError, TypeError):  # the format is not public
-                _merge(ended, folder / f"{kind}_ended-{os.getpid()}.db")
+            _merge(ended, folder / f"{kind}_ended-{os.getpid()}.db")
 
 
 def _merge(ended: Path, sums: Path) -> None:
     """Add a file's values to another and delete it; each scrape reads every file."""
-    mapped: Any = import_module("prometheus_client.mmap_dict").MmapedDict
+    mapped: Any = MmapedDict
     values = list(mapped.read_all_values_from_file(ended))
     with closing(mapped(sums)) as totals:
         for key, value, timestamp, *_ in values:
@@ -102,15 +101,12 @@ def _merge(ended: Path, sums: Path) -> None:
 
 def _observe_all(histogram: Histogram, values: Sequence[float]) -> None:
     """Add to each bucket once; `observe` takes two locks and a linear search per value."""
-    # The library has no public call for this, so a version without these attributes must work too.
-    total, buckets = getattr(histogram, "_sum", None), getattr(histogram, "_buckets", ())
-    if total is None or len(buckets) != len(BUCKETS) + 1 or len(values) <= 1:
-        for value in values:
-            histogram.observe(value)
+    if len(values) == 1:
+        histogram.observe(values[0])
         return
-    total.inc(sum(values))
+    histogram._sum.inc(sum(values))  # noqa: SLF001 - the library has no public call for this
     ordered, counted = sorted(values), 0
-    for bucket, bound in zip(buckets, (*BUCKETS, inf), strict=True):
+    for bucket, bound in zip(histogram._buckets, (*BUCKETS, inf), strict=True):  # noqa: SLF001
         if count := bisect_right(ordered, bound) - counted:
             bucket.inc(count)
             counted += count

@@ -73,7 +73,7 @@ class AppSessionOutbox(SessionOutbox):
             pending = session.info[self] = _ExpectingCommit(self)
             pending.last_commit = last_commit(session)
             # In a commit's own listeners and flush, it is too late to wait for the commit.
-            running = getattr(getattr(root, "_current_fn", None), "__name__", "")
+            running = getattr(root._current_fn, "__name__", "")
             pending.writing = running in {"commit", "prepare", "_prepare_impl"}
         for connection in connections:
             _on_begin(session, root, connection)

@@ -212,7 +212,7 @@ class _MysqlConnector:
 
 def _close_aiomysql(client: Any) -> None:
     """It does not await the TLS shutdown, so its socket could outlive the event loop."""
-    writer = getattr(client, "_writer", None)
+    writer = client._writer  # noqa: SLF001
     type(client).close(client)
     if writer is not None:
         writer.transport.abort()

@@ -13,6 +13,8 @@ from typing import Any
 from sqlalchemy import Engine, event
 from sqlalchemy.exc import DisconnectionError
 
+from postroom.connections.detect import client_name, unwrapped
+
 _PING_AFTER = 1.0
 """Idle seconds after which a connection is tested with a round trip."""
 _REPLACE_AFTER = 180.0
@@ -86,13 +88,16 @@ def _has_input(client: Any) -> bool:
 
 def _descriptor(client: Any) -> int | None:
     """Return that of the client's socket: -1 if it is closed, and None if it is not known."""
-    owner = getattr(client, "_sock", None) or client  # PyMySQL
-    if hasattr(owner, "fileno"):
-        return int(owner.fileno())
-    for name in ("_transport", "_writer"):  # asyncpg and asyncmy; aiomysql
-        if hasattr(client, name):
-            stream = getattr(client, name)
-            if stream is None or stream.is_closing():
-                return -1
-            return int(stream.get_extra_info("socket").fileno())
-    return None
+    client = unwrapped(client)
+    match client_name(client.__class__):
+        case "pymysql":
+            return -1 if client._sock is None else int(client._sock.fileno())  # noqa: SLF001
+        case "asyncpg" | "asyncmy":
+            stream = client._transport  # noqa: SLF001
+        case "aiomysql":
+            stream = client._writer  # noqa: SLF001
+        case _:
+            return int(client.fileno()) if hasattr(client, "fileno") else None
+    if stream is None or stream.is_closing():
+        return -1
+    return int(stream.get_extra_info("socket").fileno())

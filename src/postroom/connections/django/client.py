@@ -104,7 +104,7 @@ async def _execute(open_cursor: Callable[[], Any], sql: str, values: Row) -> Res
 def _in_block(connection: Any) -> bool:
     # Django makes the same exception for the blocks of a TestCase in atomic(durable=True).
     for block in connection.atomic_blocks:  # noqa: SIM110 - a generator triples the cost
-        if not getattr(block, "_from_testcase", False):
+        if not block._from_testcase:  # noqa: SLF001
             return True
     return False
 

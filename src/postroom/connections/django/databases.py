@@ -91,7 +91,7 @@ def new_connections() -> Iterator[None]:
 
     with ExitStack() as undo:
         for old in db.connections.all():
-            if not any(getattr(block, "_from_testcase", False) for block in old.atomic_blocks):
+            if not any(block._from_testcase for block in old.atomic_blocks):  # noqa: SLF001
                 new = db.connections[old.alias] = db.connections.create_connection(old.alias)
                 undo.callback(close, new)
                 undo.callback(db.connections.__setitem__, old.alias, old)

@@ -77,7 +77,7 @@ def run(caller: Caller, statement: Statement) -> int:
     connection = _connection(caller)
     if statement.name in _AFTER_QUEUED and (write := sessions.queued_writes.get(connection)):
         write()
-    if statement.sensitive and getattr(connection, "_echo", False):
+    if statement.sensitive and connection._echo:  # noqa: SLF001
         return _run_unlogged(connection, statement)
     if connection.dialect.name in sqlalchemy_steps.DRIVERS:
         return sqlalchemy_steps.run(connection, statement)
@@ -506,12 +506,7 @@ def _has_begun(connection: Connection, adapted: Any) -> bool:
     driver: Any = connection.connection.driver_connection
     if hasattr(driver, "get_transaction_status"):
         return bool(driver.status == _PSYCOPG2_BEGUN)
-    if hasattr(driver, "is_in_transaction") and not hasattr(adapted, "_transaction"):
-        # This SQLAlchemy version has no `_transaction`. A statement triggers BEGIN unless the
-        # driver considers a transaction open already.
-        connection.exec_driver_sql("select 1")
-        return _status(driver) != IN_TRANSACTION
-    return getattr(adapted, "_transaction", None) is not None
+    return hasattr(driver, "is_in_transaction") and adapted._transaction is not None  # noqa: SLF001
 
 
 def _status(driver: Any) -> int | None:
@@ -549,15 +544,9 @@ def _peek_autocommit(driver: Any) -> object:
     """Read the mode from this thread, as SQLAlchemy's default for files allows; else None."""
     try:
         return driver._conn.autocommit  # noqa: SLF001
-    except AttributeError, sqlite3.ProgrammingError:
+    except sqlite3.ProgrammingError:
         return None  # the write at the commit repeats the check
 
 
 async def _read_autocommit(driver: Any) -> object:
-    try:
-        return await driver._execute(lambda: driver._conn.autocommit)  # noqa: SLF001
-    except AttributeError as error:
-        raise PutRefused(
-            f"this version of aiosqlite does not expose its autocommit mode ({error}): install an "
-            "older one"
-        ) from error
+    return await driver._execute(lambda: driver._conn.autocommit)  # noqa: SLF001

@@ -26,6 +26,7 @@ from sqlalchemy.util import greenlet_spawn
 
 from postroom.connections import mssql, mysql
 from postroom.connections.await_check import is_sqlalchemy, running_task_or_thread
+from postroom.connections.detect import unwrapped
 from postroom.connections.failures.outages import code_of
 from postroom.connections.failures.sqlstates import IN_FAILED_TRANSACTION
 from postroom.connections.handlers.commit_guard import SavepointNeededError
@@ -142,9 +143,9 @@ class _SharedTransaction:
         """Prepare for a statement of the handler or of a session."""
         if user is self._user:
             return
-        result = getattr(self.parent.connection.driver_connection, "_result", None)
-        if self.is_mysql and getattr(result, "unbuffered_active", False):
-            # The client would drop the remaining rows.
+        if self.is_mysql and mysql.has_unread_rows(
+            unwrapped(self.parent.connection.driver_connection)
+        ):
             raise RuntimeError(_NOT_SHARED.format("run a statement while a result is streamed"))
         previous, self._user = self._user, user
         if isinstance(previous, JoinedConnection):

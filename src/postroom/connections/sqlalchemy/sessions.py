@@ -169,7 +169,7 @@ def joined_before(session: Session) -> Connection | None:
     if transaction is None or not joined or len(joined) > 1 or not transaction.is_active:
         return None
     ((connection, usage),) = joined.items()
-    if usage.is_routed or getattr(transaction, "_current_fn", None) is not None:
+    if usage.is_routed or transaction._current_fn is not None:  # noqa: SLF001
         return None
     return connection if connection.engine is session.bind else None
 

@@ -159,7 +159,7 @@ def _set_by_test(name: str) -> bool:
 
 def _overridden() -> set[str]:
     """Return the variables of the settings that `override_settings` has set."""
-    project = getattr(django_settings, "_wrapped", None)
+    project = django_settings._wrapped  # noqa: SLF001
     # `settings.configure()` also uses a holder, whose defaults are a module.
     while isinstance(project, UserSettingsHolder) and hasattr(
         project.default_settings, "is_overridden"

@@ -1,7 +1,7 @@
 """Put messages into the current atomic block."""
 
 from functools import lru_cache
-from typing import Unpack
+from typing import Any, Unpack, cast
 
 from django.core.signals import setting_changed
 from django.db import DEFAULT_DB_ALIAS, connections, transaction
@@ -54,7 +54,7 @@ def open_blocks() -> list[str]:
     return [
         connection.alias
         for connection in connections.all(initialized_only=True)
-        if not all(getattr(block, "_from_testcase", False) for block in connection.atomic_blocks)
+        if not all(cast("Any", block)._from_testcase for block in connection.atomic_blocks)  # noqa: SLF001
     ]
 
 

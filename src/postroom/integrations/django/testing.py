@@ -221,11 +221,11 @@ def eager(*consumers: DjangoConsumer, published: bool = False) -> Iterator[None]
     progress = _Progress()
     drained_at, is_draining = put_count(None), False
 
-    def leave_and_drain(block: Atomic, kind: Any, error: Any, traceback: Any) -> None:
+    def leave_and_drain(block: Any, kind: Any, error: Any, traceback: Any) -> None:
         __tracebackhide__ = True
         nonlocal drained_at, is_draining
         leave(block, kind, error, traceback)
-        is_test_block = getattr(block, "_from_testcase", False)
+        is_test_block = block._from_testcase  # noqa: SLF001
         if kind or is_test_block or is_draining or drained_at == put_count(None) or open_blocks():
             return
         is_draining = True

@@ -114,7 +114,7 @@ def _texts(schema: Schema, name: str) -> list[Choices]:
 
 def _matching(pattern: str, shortest: int, longest: int) -> list[str]:
     """Return texts for the pattern; none if Python cannot parse it."""
-    with suppress(ImportError, AttributeError, re.error):
+    with suppress(re.error):
         parsed = import_module("re._parser").parse(pattern)  # nothing public parses a pattern
         lengths = (max(shortest, 1), shortest, longest, 32, 8, 3)
         return [_sample(parsed, turn, length) for turn, length in enumerate(lengths)]

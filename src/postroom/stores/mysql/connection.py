@@ -39,7 +39,7 @@ async def log_in(**options: Any) -> Any:
     driver = cast("Any", Connection)(**options)
 
     def close() -> None:
-        if (transport := getattr(driver, "_transport", None)) is not None:
+        if (transport := driver._transport) is not None:  # noqa: SLF001
             transport.abort()
         Connection.close(driver)
 

@@ -2,10 +2,9 @@
 
 from contextlib import suppress
 from functools import cache
+from importlib import import_module
 from pathlib import Path
 from typing import Any
-
-import asyncpg
 
 
 @cache
@@ -15,15 +14,13 @@ def tolerate_unreadable_home() -> None:
     It looks there for optional TLS files, has no option against that, and fails on PermissionError.
     The application's own asyncpg connections have the same problem.
     """
-    module: Any = getattr(asyncpg, "connect_utils", None)
-    default_path = getattr(module, "_dot_postgresql_path", None)
-    if default_path is None:
-        return
+    module: Any = import_module("asyncpg.connect_utils")
+    default_path = module._dot_postgresql_path  # noqa: SLF001
 
     def reachable_path(*arguments: object) -> object:
         return None if _is_home_denied() else default_path(*arguments)
 
-    module._dot_postgresql_path = reachable_path  # noqa: SLF001 - see private-names.md
+    module._dot_postgresql_path = reachable_path  # noqa: SLF001
 
 
 def _is_home_denied() -> bool:

@@ -94,7 +94,7 @@ def _http(method: str, url: object, headers: Mapping[str, object]) -> Block:
 
 
 def _http_client(connection: Any, *_: object, **__: object) -> Block:
-    if not getattr(connection, "_buffer", None):
+    if not connection._buffer:
         return nullcontext()
     request, *lines = (line.decode("latin-1") for line in connection._buffer)
     method, path, *_version = request.split()
@@ -108,7 +108,7 @@ def _requests(_session: object, request: Any, **_: object) -> Block:
 
 
 def _httpx(client: Any, request: Any) -> Block:
-    transport = getattr(client, "_transport_for_url", lambda _: None)(request.url)
+    transport = client._transport_for_url(request.url)
     if any(_APP_TRANSPORT.search(base.__name__) for base in type(transport).__mro__):
         return _test_client()
     return _http(request.method, request.url, request.headers)
@@ -116,7 +116,7 @@ def _httpx(client: Any, request: Any) -> Block:
 
 def _aiohttp(session: Any, method: str, str_or_url: object, **options: Any) -> Block:
     headers = {**session.headers, **dict(options.get("headers") or {})}
-    return _http(method, getattr(session, "_build_url", str)(str_or_url), headers)
+    return _http(method, session._build_url(str_or_url), headers)
 
 
 def _task(task: Any, /, *_: object, **__: object) -> Block:

@@ -213,7 +213,7 @@ def _patch_django(undo: ExitStack) -> None:
     @contextmanager
     def entering(atomic: Any) -> Iterator[None]:
         yield
-        if not getattr(atomic, "_from_testcase", False) and not _in_fixture():
+        if not atomic._from_testcase and not _in_fixture():
             _begin(connection := connection_of(atomic.using))
             blocks[connection, len(connection.atomic_blocks)] = _open_on(connection)[-1:]
 
