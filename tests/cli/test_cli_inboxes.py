@@ -168,8 +168,8 @@ def test_status_tells_consumers_from_the_outbox(shop: Shop) -> None:
     assert not any("which is not running" in each for each in beside["problems"])
     assert [each for each in paused if "paused" in each] == [
         (
-            "consumer billing: paused by an outage, because a dependency is unavailable (see its log) "
-            "(it resumes when that is repaired)"
+            "consumer billing: paused by an outage, because a dependency is unavailable "
+            "(see its log) (it resumes when that is repaired)"
         )
     ]
 

@@ -146,6 +146,7 @@ def test_every_help_has_examples(shop: Shop, command: tuple[str, ...]) -> None:
     text = shop.cli(*command, "--help").out
 
     assert "Usage: " in text
+    assert "<bool>" not in text
     if command not in {("dead",), ("held",)}:
         assert f"postroom {' '.join(command)}" in text.partition("Examples:")[2]
 

@@ -248,7 +248,7 @@ DRILLS = [
         "one message keeps pausing",
         incident=[do.fault("unavailable", "a"), do.put(), do.status_shows("is stalled"), do.put()],
         codes=["consumer_stalled"],
-        finding=r"billing is stalled: message \S+ has paused it \d+ times",
+        finding=r"billing is stalled: message \S+ has paused it \d+ times.* cancel --from",
         remedy=[
             printed("cancel"),
             do.status_shows("1 dead"),

@@ -204,6 +204,7 @@ async def site(tmp_path, monkeypatch):
 
 
 def timeless(text):
+    text = re.sub(r"paused it \d+ times in [^,]+", "paused it often", text)
     return re.sub(r"for (\d[\d.]* ?(ms|min|[smhd])\b ?)+", "for a while ", text).strip()
 
 
@@ -219,6 +220,12 @@ async def test_every_interface_applies_the_rule(site, cause):
     await getattr(site, cause)()
     await asyncio.sleep(0.002)  # the limit of the settings
     consumer = site.consumer()
+
+    async def names_the_message():
+        return "has paused it" in str((await site.operations.status(consumer)).problems)
+
+    if cause == "paused":
+        await until(names_the_message)
 
     status = await site.operations.status(consumer)
     checked, doctor = await site.cli("status", "--check"), await site.cli("doctor")

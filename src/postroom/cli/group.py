@@ -58,6 +58,8 @@ class RootGroup(TyperGroup):
 
     def parse_args(self, ctx: Any, args: list[str]) -> list[str]:
         """Move the global options to the front, where they are declared."""
+        if not args or "--help" in args:
+            _hide_flag_types(self)
         for arg in args:
             try:
                 arg.encode()
@@ -140,3 +142,12 @@ def _split_globals(args: Sequence[str]) -> tuple[list[str], list[str]]:
         else:
             rest.append(arg)
     return front, rest
+
+
+def _hide_flag_types(command: Any) -> None:
+    """Typer shows `<bool>` after a flag, although a flag takes no value."""
+    for parameter in command.get_params(command.context_class(command)):
+        if parameter.param_type_name == "option" and parameter.is_flag:
+            parameter.metavar = ""
+    for subcommand in getattr(command, "commands", {}).values():
+        _hide_flag_types(subcommand)

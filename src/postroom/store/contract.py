@@ -757,6 +757,10 @@ class Operating(Protocol):
         """Return who blocks the waits that began in this time and have lasted for a few seconds."""
         ...
 
+    async def is_read_only(self) -> bool:
+        """Return whether the database refuses writes, so that no relay or worker can run."""
+        ...
+
     # Rows
 
     async def find(self, query: Query, *, limit: int) -> Sequence[Entry]:

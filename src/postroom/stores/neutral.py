@@ -78,6 +78,10 @@ class NeutralStore:
 
         return LockHolders()
 
+    async def is_read_only(self) -> bool:
+        """Return False: only a write would tell."""
+        return False
+
     def route_query(self, route: str) -> str:
         """Raise SettingsError."""
         raise SettingsError(f"joined() needs a SQL database, not the store {self.name}")

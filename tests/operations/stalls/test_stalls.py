@@ -9,7 +9,7 @@ from uuid import uuid4
 
 import pytest
 from rich.console import Console
-from sqlalchemy import create_engine, make_url, text
+from sqlalchemy import NullPool, create_engine, make_url, text
 
 from postroom import Message, Postroom, Settings, events
 from postroom.checks.finding import POSTROOM
@@ -29,6 +29,7 @@ from postroom.stores.memory import MemoryStore
 from postroom.testing.clock import ManualClock
 from tests.observe.monitored import monitored, problems
 from tests.operations.moving.shop import ACTOR, on
+from tests.stores.mysql.fixtures import own_server
 from tests.support.waiting import until
 from tests.support.workers import ROUTE, attempt_at, finished, record, store_messages
 from tests.web.visitor import console_of, visiting
@@ -195,6 +196,21 @@ def quick(monkeypatch):
     monkeypatch.setattr(stalls, "STALLED_AFTER", timedelta(seconds=1))
 
 
+@pytest.fixture(scope="module")
+def own_mysql():
+    """The shared server lacks the Performance Schema, which MySQL has by default."""
+    with own_server("mysql", settings={"performance-schema": "ON"}) as server:
+        yield server
+
+
+@pytest.fixture(autouse=True)
+def _on_own_mysql(request, monkeypatch):
+    if "mysql-nats" in request.node.name:
+        _, servers = request.node.callspec.params["shop"]
+        own = replace(servers["mysql"], url=request.getfixturevalue("own_mysql").url)
+        monkeypatch.setitem(servers, "mysql", own)
+
+
 @contextmanager
 def session_with(url, *statements, **options):
     """Yield the id of a session that has run these statements, and has not committed."""
@@ -237,8 +253,14 @@ async def invoicing(shop, before="select 1", **options):
             yield app
 
 
-def table_lock(url):
-    return "lock table totals" + ("" if url.startswith("postgresql") else " write")
+def table_lock(url, table="totals"):
+    return f"lock table {table}" + ("" if url.startswith("postgresql") else " write")
+
+
+def names_table_locks(shop):
+    """MariaDB's Performance Schema is off by default."""
+    with create_engine(shop.store_url, poolclass=NullPool).connect() as connection:
+        return "MariaDB" not in connection.scalar(text("select version()"))
 
 
 @pytest.mark.soak_except("table-postgresql-rabbitmq")
@@ -248,13 +270,15 @@ def table_lock(url):
 async def test_the_warning_names_the_session_that_holds_the_lock(shop, lock):
     url = shop.store_url
     statement = table_lock(url) if lock == "table" else "update totals set n = 9"
+    if lock == "table" and not names_table_locks(shop):
+        pytest.skip("MariaDB does not name the holder of a table's lock")
     async with invoicing(shop) as app:
         with session_with(url, statement) as session:
             await shop.send(app, "paid", rounds=12)
 
             warning = await stall_of(app, lambda warning: "held by" in warning)
 
-            assert f"held by session {session} (application " in warning
+            assert f"held by session {session} (" in warning
             assert ("application alembic" in warning) or not url.startswith("postgresql")
             assert ", for " in warning
             assert "cancel" not in warning
@@ -277,7 +301,7 @@ async def test_the_warning_names_the_session_that_holds_the_lock(shop, lock):
 
 
 @pytest.mark.soak
-@on("postgresql-rabbitmq", "mysql-nats", "mariadb-redis")
+@on("postgresql-rabbitmq", "mysql-nats")
 @pytest.mark.usefixtures("quick")
 async def test_the_idle_transaction_is_named_and_not_the_migration_behind_it(shop):
     url = shop.store_url
@@ -301,17 +325,16 @@ async def test_the_idle_transaction_is_named_and_not_the_migration_behind_it(sho
 @pytest.mark.soak
 @on("mysql-nats", "mariadb-redis")
 @pytest.mark.usefixtures("quick")
-async def test_a_table_lock_without_a_transaction_is_among_the_candidates(shop):
+async def test_a_table_lock_without_a_transaction_is_named_only_if_the_server_tells(shop):
     async with invoicing(shop) as app:
         lock = table_lock(shop.store_url)
         with session_with(shop.store_url, lock, isolation_level="AUTOCOMMIT") as session:
             await shop.send(app, "paid", rounds=12)
 
-            await asyncio.sleep(5)  # the server's times are in whole seconds
-            warning = await stall_of(app, lambda warning: "held by" in warning)
+            warning = await stall_of(app, lambda warning: "wait for a lock" in warning)
 
         await shop.handled(12)
-    assert f"session {session} (" in warning
+    assert (f"session {session} (" in warning) == ("`kill" in warning) == names_table_locks(shop)
 
 
 @pytest.mark.soak
@@ -361,10 +384,7 @@ async def test_a_lock_on_one_key_is_named_while_other_keys_continue(shop, monkey
                 assert "invoice has been running for" in warning
                 assert f"session {session} (" in warning
                 assert "cancel" not in warning
-                if url.startswith("postgresql"):  # MySQL may list other candidates first
-                    await asyncio.to_thread(execute, url, warning.split("`")[1])
-                    await until(lambda: "locked" in shop.effects)
-
+                await asyncio.to_thread(execute, url, warning.split("`")[1])
             await until(lambda: "locked" in shop.effects)
             await until(lambda: has_ended(app))
     assert shop.effects.count("locked") == 1
@@ -433,22 +453,80 @@ async def test_the_holder_is_named_although_lock_timeouts_pause_the_consumer(sho
     assert f"session {session} (" in warning
 
 
-@pytest.mark.soak
-@pytest.mark.timeout(200)
-@on("postgresql-rabbitmq")
-async def test_a_status_that_times_out_on_a_locked_inbox_advises_to_find_the_lock(shop):
+@pytest.mark.soak_except("postgresql-rabbitmq")
+@on("postgresql-rabbitmq", "mysql-nats", "mariadb-redis")
+async def test_a_lock_on_postrooms_own_table_is_reported_with_its_holder(shop):
+    url = shop.store_url
     async with shop.deployed(billing="paid") as app:
-        async with shop.running(app):
-            pass  # creates the topology
+        with session_with(url, table_lock(url, "postroom_inbox")) as session:
+            error, report = await asyncio.gather(
+                Operations(app).status(), Operations(app).checks(), return_exceptions=True
+            )
 
-        with (
-            session_with(shop.store_url, "lock table postroom_inbox"),
-            pytest.raises(StoreUnavailable) as timeout,
-        ):
-            await Operations(app).status()
-
-        assert "a session that locks Postroom's tables" in fix_for(timeout.value)
+        assert isinstance(error, StoreUnavailable)
+        (finding,) = report.findings
+        named = f"held by session {session} (" if names_table_locks(shop) else "show full process"
+        assert named in error.reason
+        assert named in finding.problem
+        assert finding.fix == fix_for(error)
+        assert "another database" not in finding.fix
         assert [inbox.name for inbox in (await Operations(app).status()).consumers] == ["billing"]
+
+
+@pytest.mark.soak
+@on("postgresql-rabbitmq", "mysql-nats", "mariadb-redis")
+@pytest.mark.usefixtures("quick")
+async def test_an_older_transaction_that_blocks_nobody_is_not_named(shop):
+    url = shop.store_url
+    execute(url, "create table notes (n int)")
+    async with invoicing(shop) as app:
+        with (
+            session_with(url, "insert into notes values (1)") as innocent,
+            session_with(url, "update totals set n = 9") as holder,
+        ):
+            await shop.send(app, "paid", rounds=12)
+
+            warning = await stall_of(app, lambda warning: "held by" in warning)
+
+        await shop.handled(12)
+    assert f"session {holder} (" in warning
+    assert f"session {innocent} (" not in warning
+
+
+@pytest.mark.soak
+@on("postgresql-rabbitmq")
+@pytest.mark.parametrize("statement", ["update totals set n = 9", "lock table totals"])
+@pytest.mark.usefixtures("quick")
+async def test_a_prepared_transaction_is_named(shop, statement):
+    url, name = shop.store_url, uuid4().hex
+    async with invoicing(shop) as app:
+        execute(url, "begin", statement, f"prepare transaction '{name}'")
+        try:
+            await shop.send(app, "paid", rounds=12)
+
+            warning = await stall_of(app, lambda warning: "held by" in warning)
+        finally:
+            execute(url, f"rollback prepared '{name}'")
+        await shop.handled(12)
+    assert f"held by the prepared transaction '{name}'" in warning
+    assert "cancel" not in warning
+
+
+@on("postgresql-rabbitmq")
+async def test_a_read_only_database_is_named_in_place_of_the_missing_relay(shop):
+    url = shop.store_url
+    alter = f"alter database {make_url(url).database}"
+    async with shop.deployed(billing="paid") as app:
+        shop.put(app, "paid", "a")
+    execute(url, f"{alter} set default_transaction_read_only = on")
+    try:
+        async with Postroom.from_url(url, broker="memory:") as viewer:
+            (finding,) = (await Operations(viewer).status()).findings
+    finally:
+        execute(url, "set default_transaction_read_only = off", f"{alter} reset all")
+
+    assert finding.code == "database_down"
+    assert "read-only" in finding.problem
 
 
 @on("postgresql-rabbitmq")
@@ -513,7 +591,7 @@ async def test_a_message_that_keeps_pausing_its_consumer_is_named(shop, mode):
 
             assert f"message {first} has paused it" in warning
             assert "on_paid raises TimeoutError: customer 7" in warning
-            assert f"postroom cancel --from billing {first}" in warning
+            assert "cancel --from" not in warning
             assert set(await _codes(app)) == {"consumer_paused"}
             timeline = await operations.timeline(first)
             assert "TimeoutError: customer 7" in timeline.waits[0].text
@@ -524,7 +602,8 @@ async def test_a_message_that_keeps_pausing_its_consumer_is_named(shop, mode):
                 await until(lambda: _waits_for(operations, second, ["behind", "paused"]))
                 await shop.send(app, "paid")
                 await shop.handled(1)
-                await until(lambda: _has_code(app, "consumer_stalled"))
+                await stall_of(app, lambda text: f"cancel --from billing {first}" in text)
+                assert "consumer_stalled" in await _codes(app)
             console = console_of(app, redact_error=lambda *_: "hidden")
             async with visiting(console) as visitor:
                 pages = [await visitor.get("/"), await visitor.get("/message", id=first)]
@@ -578,10 +657,6 @@ def _rolled_back(shop):
 
 async def _codes(app):
     return [finding.code for finding in (await Operations(app).status()).findings]
-
-
-async def _has_code(app, code):
-    return code in await _codes(app)
 
 
 async def _is_paused(app):

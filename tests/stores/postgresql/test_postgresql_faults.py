@@ -247,13 +247,13 @@ async def test_a_lock_held_too_long_is_told(sandbox: StoreFixture) -> None:
     assert len(await store.settle(lanes, sent(*entries), keep=False)) == 1
 
 
-async def test_a_statement_that_takes_too_long_is_ended(sandbox: StoreFixture) -> None:
+async def test_a_read_of_a_locked_table_ends_and_names_the_holder(sandbox: StoreFixture) -> None:
     store = await sandbox.store(impatient=True)
     lanes = await lease(store)
     async with sandbox.connected() as person, person.transaction():
         await person.execute("lock table postroom_outbox in access exclusive mode")
 
-        with pytest.raises(StoreUnavailable, match="57014"):
+        with pytest.raises(StoreUnavailable, match=f"held by session {person.get_server_pid()} "):
             await sandbox.look(store, lanes)
 
     assert await sandbox.look(store, lanes) == []

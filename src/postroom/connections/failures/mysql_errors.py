@@ -5,6 +5,7 @@ from postroom._internal.credentials import DATABASE_REFUSED
 DUPLICATE = 1062
 NO_TLS = {1043, 2003, 2013, 2026}
 """The errors of a TLS handshake with a server that does not offer TLS."""
+LOCK_TIMEOUT = 1205
 DEADLOCK = 1213
 NO_SAVEPOINT = 1305
 

@@ -165,6 +165,14 @@ def wrong_server(error: BaseException) -> bool:
     )
 
 
+def lock_timed_out(error: BaseException) -> bool:
+    """Return whether a server has ended a statement's wait for another session's lock."""
+    return any(
+        code_of(cause) == "55P03" or mysql_number(cause) == mysql_errors.LOCK_TIMEOUT
+        for cause in _causes(error)
+    )
+
+
 def too_many_connections(error: BaseException) -> bool:
     """Return whether a limit of the role, database, server or pooler has refused a connection."""
     return any(map(_is_connection_limit, _causes(error)))

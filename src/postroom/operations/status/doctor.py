@@ -18,8 +18,7 @@ from postroom.checks.finding import POSTROOM, Program, diagnosed
 from postroom.checks.finding import Finding as Finding  # noqa: PLC0414 - exported
 from postroom.checks.routes import RouteCheck, own_topology, unsent_rows
 from postroom.checks.takeovers import takeover_warnings
-from postroom.connections.failures.outages import too_many_connections
-from postroom.connections.failures.sqlstates import STATEMENT_TIMEOUT
+from postroom.connections.failures.outages import lock_timed_out, too_many_connections, wrong_server
 from postroom.consumer import Consumer
 from postroom.consumer.derived import introduce_consumer
 from postroom.errors import (
@@ -81,17 +80,22 @@ def _place_of(key: str, settings: Settings | None) -> str:
     return variable
 
 
-def _fix_store(settings: Settings, owner: str | None = None) -> str:
+def _fix_store(error: StoreUnavailable, settings: Settings, owner: str | None = None) -> str:
     place = f"the `store` of {owner}" if owner else _place_of("store", settings)
-    return f"fix that, or correct {place} if another database is meant"
+    return _fix_outage(error, f"fix that, or correct {place} if another database is meant")
 
 
-def _fix_outage(error: StoreUnavailable, place: str) -> str:
+def _fix_outage(error: StoreUnavailable, otherwise: str) -> str:
     if too_many_connections(error):
-        return "make the workers' pools smaller: see docs/guides/hosted-databases.md"
-    if STATEMENT_TIMEOUT in error.reason:
-        return "look for a session that locks Postroom's tables, such as a migration"
-    return f"nothing was changed; set {place} if another database is meant"
+        return (
+            "find who holds the connections, in pg_stat_activity or with `show processlist`; if "
+            "Postroom's workers do, make their pools smaller: see docs/guides/hosted-databases.md"
+        )
+    if lock_timed_out(error):
+        return "try again when that lock is released; messages wait meanwhile"
+    if wrong_server(error):
+        return "allow writes again, or point the URL at the primary"
+    return otherwise
 
 
 def fix_for(
@@ -104,7 +108,9 @@ def fix_for(
     states_own_fix = is_foreign or " handlers" in error.reason or CANNOT_OPEN in error.reason
     match error:
         case StoreUnavailable():
-            return _fix_outage(error, store)
+            return _fix_outage(
+                error, f"nothing was changed; set {store} if another database is meant"
+            )
         case TopologyMissing() if not is_foreign:
             return (
                 "messages wait in the outbox meanwhile; if it exists under another name, add that "
@@ -171,6 +177,8 @@ class Checker:
         self._unsent_rows: Sequence[Entry] = ()
         self._cutoffs: Sequence[PruneCutoff] = ()
         self._clock = StoreClock()
+        self._is_locked = False
+        """Whether a lock has stopped a check; each further one would wait for it too."""
 
     def report(
         self,
@@ -207,7 +215,9 @@ class Checker:
         self._sources.main.down = True
         self._checked.append(name := f"store {redacted(url)}")
         self._add(
-            Finding(about=name, problem=error.reason, fix=_fix_store(self._postroom.settings))
+            Finding(
+                about=name, problem=error.reason, fix=_fix_store(error, self._postroom.settings)
+            )
         )
 
     async def run(self) -> Self:
@@ -224,7 +234,10 @@ class Checker:
             and consumer.name in sources.homes
             and sources.homes[consumer.name].owner != consumer.name
         ]
-        await self._read_status()
+        if not self._is_locked:
+            await self._read_status()
+        if self._is_locked:
+            return self
         if broker_checks.uses_default_broker(
             postroom.settings, sources.consumers, self._routes_with_rows
         ):
@@ -247,18 +260,22 @@ class Checker:
         return self
 
     async def _check_upgrade(self) -> bool:
-        """Return whether a database has an older release's tables, and if so check the upgrade."""
+        """Return whether older or locked tables rule out the other checks; check an upgrade."""
         postroom, consumers = self._postroom, self._sources.consumers
         older = False
         for database in (database for database in self._sources.databases if not database.down):
             store, name = database.store, self._name_of(database)
-            with suppress(StoreError):  # the checks of the store report it
+            try:
                 await resources_of(postroom).open_store(store, wait=False)
                 if (alive := await store.older_processes()) is not None:
                     older = True
                     self._checked.append(f"{name}, for its upgrade")
                     await self._collect(name, upgrade.store_findings(name, store, alive))
                     self._add(await store_checks.missing_grants(name, store, consumers=True))
+            except StoreError as error:  # the checks of the store report any other
+                if lock_timed_out(error):
+                    self._add(Finding(about=name, problem=error.reason, fix=fix_for(error)))
+                    return True
         if older:
             findings = upgrade.start_findings(postroom, consumers)
             self._findings += [finding async for finding in findings]
@@ -280,6 +297,8 @@ class Checker:
                 usable[name] = database
             elif database is not sources.main:
                 database.down = True
+        if self._is_locked:
+            return
         # A prune in a consumer's database concerns the dead rows of the outbox too.
         if sources.main in usable.values():
             self._cutoffs = await prune_cutoffs(sources)
@@ -324,7 +343,8 @@ class Checker:
             self._findings += [health for health in status.findings if health.severity != "problem"]
             self._findings += filter(None, map(_as_finding, status.warnings))
         except PostroomError as error:
-            down = Finding(about="status", problem=error.reason, fix=fix_for(error))
+            self._is_locked = lock_timed_out(error)
+            down = Finding(about="store", problem=error.reason, fix=fix_for(error))
             self._health = [with_code(ProblemCode.DATABASE_DOWN, down)]
 
     def _add(self, finding: Finding | None) -> None:
@@ -344,9 +364,11 @@ class Checker:
             async for finding in findings:
                 self._add(finding)
         except PostroomError as error:
-            down = isinstance(error, StoreUnavailable)
             settings = self._postroom.settings
-            fix = _fix_store(settings, owner) if down else fix_for(error, settings, broker)
+            fix = fix_for(error, settings, broker)
+            if isinstance(error, StoreUnavailable):
+                fix = _fix_store(error, settings, owner)
+                self._is_locked |= owner is None and lock_timed_out(error)
             self._add(Finding(about=name, problem=error.reason, fix=fix))
             return False
         return True

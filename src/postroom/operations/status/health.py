@@ -89,6 +89,29 @@ def find_problems(
         yield from _stranded_messages(status, broker, sources.postroom.name)
 
 
+def blaming_read_only(
+    findings: Sequence[StatusFinding], status: Status
+) -> tuple[StatusFinding, ...]:
+    """Replace the missing relays and workers with the cause: they cannot write their heartbeats.
+
+    With live heartbeats and no such finding, the database is a replica of one that works.
+    """
+    effects = {ProblemCode.NO_RELAY, ProblemCode.NO_WORKER, ProblemCode.CONSUMER_PAUSED}
+    elsewhere = status.consumer_databases
+    others = [one for one in findings if one.code not in effects or one.consumer in elsewhere]
+    heartbeats = [relay.alive for relay in status.relays]
+    heartbeats += [inbox.has_worker for inbox in status.consumers]
+    if len(others) == len(findings) and any(heartbeats):
+        return tuple(findings)
+    cause = StatusFinding(
+        code=ProblemCode.DATABASE_DOWN,
+        about="store",
+        problem="the database is read-only, so no relay or worker can run on it",
+        fix="allow writes again, or point the URL at the primary; they then resume on their own",
+    )
+    return cause, *others
+
+
 def shared_problems(host: AnyApp, brokers: Iterable[BrokerStatus]) -> Iterator[StatusFinding]:
     """Yield what is reported once for all outboxes."""
     for broker in brokers:

@@ -193,6 +193,8 @@ class Status:
     """False with only tasks and local routes; `brokers` then has the default one, unread."""
     gaps: Sequence[Gap] = ()
     """What brokers have deleted unread, unless an operator has cleared it."""
+    is_read_only: bool = False
+    """Whether the database refuses writes, as a replica does."""
 
     def runs_of(self, schedule: ScheduleRecord) -> PeriodicStatus:
         """Return what has become of the task's ticks."""

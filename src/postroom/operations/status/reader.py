@@ -256,6 +256,7 @@ class StatusReader:
         all_logs = [log for logs in self._gap_logs.values() for log in logs.values()]
         status = replace(status, gaps=find_gaps(status, sources, own_logs, all_logs))
         own = (*gap_findings(status, sources), *health.find_problems(status, sources, self._limits))
+        own = health.blaming_read_only(own, status) if status.is_read_only else own
         stalls = await self._stalls.find(status, sources)
         findings = tuple(
             finding.with_path(self.paths).with_next_step()
@@ -399,6 +400,7 @@ class StatusReader:
             findings=tuple(filter(None, [*probes, *unsafe, *unscheduled, *loss_findings(checks)])),
             schedules=schedules,
             periodic=periodic,
+            is_read_only=await store.is_read_only(),
         )
 
     async def _read_gaps(self, postroom: Postroom, database: Database) -> list[Notice]:

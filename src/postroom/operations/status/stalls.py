@@ -4,10 +4,6 @@ A pause, a rate limit, and an attempt that reports progress or is within its `ti
 `time_limit` are no stall. A wait for a database lock is also reported while other keys continue:
 after 45 seconds or, if the handler has a time limit, when its retry waits for the lock. Cancelling
 does not help then, because the next message waits for the same lock.
-
-PostgreSQL tells exactly which session blocks the handlers' transactions, and the age of another
-role's session needs `pg_read_all_stats`. For MySQL and MariaDB, the finding lists up to three
-sessions that are old enough to have the lock.
 """
 
 import asyncio
@@ -31,7 +27,7 @@ from postroom.operations.sources import Sources
 from postroom.operations.status.attempts import SET_CONCURRENCY, is_within_own_limit
 from postroom.operations.status.model import ConsumerStatus, Status
 from postroom.operations.status.problems import ProblemCode, StatusFinding
-from postroom.store.lock_holders import LockHolder, LockHolders
+from postroom.store.lock_holders import LockHolders
 from postroom.store.workers import Worker
 
 STALLED_AFTER = timedelta(seconds=45)
@@ -232,14 +228,9 @@ async def _lock_holders(inbox: ConsumerStatus, sources: Sources, age: timedelta)
 def _stall_finding(
     inbox: ConsumerStatus, problem: str, locks: LockHolders, sources: Sources
 ) -> StatusFinding:
-    sessions = (" and " if locks.is_exact else " or ").join(map(_session, locks.holders))
     if locks.is_cause:
-        held = "held" if locks.is_exact else "probably held"
-        problem += f". Sessions of its database wait for a lock that is {held} by {sessions}"
-        fix = (
-            "wait for that session, or end it and roll its transaction back with "
-            f"`{locks.holders[0].end_statement}`"
-        )
+        problem += f". Sessions of its database wait for {locks.lock}"
+        fix = locks.remedy
     elif inbox.attempts:
         oldest = inbox.attempts[0]
         problem += f". Its longest attempt is {oldest.handler} in {oldest.process}"
@@ -254,21 +245,14 @@ def _stall_finding(
         problem += ". No handler has started"
         fix = "see its workers' logs; if their pools have no free connection, restart the workers"
     if locks.holders and not locks.is_cause:
-        problem += f". If handlers open connections of their own, {sessions} may block those"
+        problem += f". If handlers open connections of their own, those may wait for {locks.lock}"
     if locks.missing_grant:
         hidden = "the session's age" if locks.holders else "whether it waits for a lock"
         problem += f". This role may not see {hidden}: grant it {locks.missing_grant}"
     elif locks.has_failed:
         problem += ". The database did not tell whether it waits for a lock"
     kind = _SharedStall if locks.is_cause or len(inbox.attempts) > 1 else StatusFinding
-    return _finding(inbox, problem, fix, (), sources, kind=kind)
-
-
-def _session(holder: LockHolder) -> str:
-    details = [f"application {holder.application or 'unknown'}", f"user {holder.user or 'unknown'}"]
-    if holder.seconds is not None:
-        details.append(f"for {span(timedelta(seconds=max(holder.seconds, 0)))}")
-    return printable(f"session {holder.session} ({', '.join(details)})")
+    return _finding(inbox, problem, fix, sources, kind=kind)
 
 
 def _pausing_findings(
@@ -279,15 +263,17 @@ def _pausing_findings(
             f"message {printable(message.message_id)} has paused it {message.pauses} times in "
             f"{span(now - message.first_at)}, because {message.handler} raises {message.error}"
         )
-        fix = (
-            "restore what the error names; if only this message fails, take its error out of "
-            'errors={...: "pause"} so that it is retried, or make it a dead letter'
-        )
-        command = _cancel(inbox, message.message_id, sources)
-        finding = replace(_finding(inbox, problem, fix, command, sources), quoted=message.error)
-        # Without another success, it may be an outage, which must not fire a second alert.
-        code = finding.code if message.others_succeed else ProblemCode.CONSUMER_PAUSED
-        yield replace(finding, code=code)
+        fix = "restore what the error names"
+        finding = replace(_finding(inbox, problem, fix, sources), quoted=message.error)
+        if message.others_succeed:
+            fix += (
+                ', or take it out of errors={...: "pause"} so that the message is retried, or make '
+                "the message a dead letter"
+            )
+            yield replace(finding, fix=fix, command=_cancel(inbox, message.message_id, sources))
+        else:  # it may be an outage, which must not fire a second alert
+            fix += "; if only this message causes the error, see `postroom cancel --help`"
+            yield replace(finding, code=ProblemCode.CONSUMER_PAUSED, fix=fix)
 
 
 def _cancel(inbox: ConsumerStatus, message_id: str, sources: Sources) -> tuple[str, ...]:
@@ -300,7 +286,6 @@ def _finding(
     inbox: ConsumerStatus,
     problem: str,
     fix: str,
-    command: tuple[str, ...],
     sources: Sources,
     *,
     kind: type[StatusFinding] = StatusFinding,
@@ -311,7 +296,6 @@ def _finding(
         about=f"consumer {inbox.name} is stalled",
         problem=problem,
         fix=fix,
-        command=command,
         consumer=inbox.name,
         store=None if home is None else home.url or "URL",
     )

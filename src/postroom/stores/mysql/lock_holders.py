@@ -1,50 +1,67 @@
-"""Find the sessions that may hold the lock for which others wait.
+"""Ask MySQL or MariaDB which sessions block others.
 
 Only the Performance Schema tells who holds a table's lock. It is off by default in MariaDB, and few
-roles may read it. So the candidates are the sessions that were there before the first wait.
+roles may read it. Without an answer no session is named, because ending a wrong one destroys work.
 """
 
+from collections.abc import Collection, Sequence
 from datetime import timedelta
+from typing import Any
 
 from postroom.connections.failures.outages import mysql_number
-from postroom.store.lock_holders import LockHolder, LockHolders
+from postroom.store.lock_holders import LockHolder, LockHolders, wait_or_end
+from postroom.stores.polling.transaction import Transaction
 from postroom.stores.rows import text_of
-from postroom.stores.sql.dialect import Transaction
 
 _NEEDS_PROCESS = 1227
-_DENIED = {1044, 1142}
+_DENIED = {1044, 1142, _NEEDS_PROCESS}
+_HOW_TO_FIND = (
+    "the server does not name its holder to this account, so look for a migration or an old "
+    "transaction with `show full processlist` and in information_schema.innodb_trx"
+)
 
 
 async def find_lock_holders(tx: Transaction, within: timedelta) -> LockHolders:
-    """Return the sessions with a transaction or, without any, those that may have LOCK TABLES."""
-    try:
-        await tx.value("transaction-count")
-    except Exception as error:
-        if mysql_number(error) != _NEEDS_PROCESS:
-            raise
+    """Return who blocks the sessions of this database that have begun to wait in this time."""
+    if not await _rows(tx, "transaction-count"):
         return LockHolders(missing_grant="PROCESS")
-    waited = await tx.value("longest-lock-wait", seconds=int(within.total_seconds()))
-    if waited is None:
+    rows = await tx.rows("waiting-sessions", seconds=int(within.total_seconds()))
+    if not (waiting := {session for (session,) in rows}):
         return LockHolders()
-    rows = await tx.rows("transactions-older-than", seconds=int(waited))
-    rows = rows or await tx.rows("sessions-older-than", seconds=int(waited))
-    holders = [
-        LockHolder(
-            session=session,
+    connection: Any = tx.connection
+    waits = await _rows(tx, "row-lock-waits-mariadb" if connection.mariadb else "row-lock-waits")
+    sessions = {holder for waiter, holder in waits if waiter in waiting}
+    sessions.update(session for (session,) in await _rows(tx, "table-lock-holders", prefix=""))
+    return await _described(tx, sessions)
+
+
+async def table_lock_holders(tx: Transaction, prefix: str) -> LockHolders:
+    """Return who keeps the tables with this prefix from being read."""
+    rows = await _rows(tx, "table-lock-holders", prefix=prefix)
+    return await _described(tx, [session for (session,) in rows])
+
+
+async def _described(tx: Transaction, sessions: Collection[int]) -> LockHolders:
+    holders = []
+    rows = await _rows(tx, "blocking-sessions", sessions=list(sessions)) if sessions else ()
+    for session, user, seconds in rows:
+        programs = await _rows(tx, "program-name", session=session)
+        holder = LockHolder(
+            name=f"session {session}",
             user=text_of(user),
-            application=await _program_of(tx, session),
+            application=str(text_of(programs[0][0] or "")) if programs else "",
             seconds=float(seconds),
-            end_statement=f"kill {session}",
+            remedy=wait_or_end(f"kill {session}"),
         )
-        for session, user, seconds in rows
-    ]
-    return LockHolders(holders=holders, is_exact=False)
+        holders.append(holder)
+    return LockHolders(holders=holders, how_to_find="" if holders else _HOW_TO_FIND)
 
 
-async def _program_of(tx: Transaction, session: int) -> str:
+async def _rows(tx: Transaction, query: str, **values: object) -> Sequence[Any]:
+    """Return the query's rows, or none if this account may not read them."""
     try:
-        return str(text_of(await tx.value("program-name", session=session) or ""))
+        return await tx.rows(query, **values)
     except Exception as error:
         if mysql_number(error) not in _DENIED:
             raise
-        return ""
+        return ()

@@ -911,23 +911,43 @@ timestampdiff(second, trx.trx_started, convert_tz(utc_timestamp(), '+00:00', 'SY
 -- Fails without PROCESS; the list of sessions would only leave out those of other users.
 select count(*) from information_schema.innodb_trx;
 
--- name: longest-lock-wait
-select max(process.time) from {sessions-and-transactions}
+-- name: waiting-sessions
+select process.id from {sessions-and-transactions}
 where process.db = database() and {waits-for-lock} and process.time between 2 and :seconds;
 
--- name: transactions-older-than
--- Both times are in whole seconds. A transaction with locks is likelier than one that only reads.
-select process.id, concat(process.user, '@', process.host), {transaction-age} as age
+-- name: blocking-sessions
+-- A session that waits itself is not the end of a chain of waits.
+select process.id, concat(process.user, '@', process.host),
+    coalesce({transaction-age}, process.time) as age
 from {sessions-and-transactions}
-where not {waits-for-lock} and {transaction-age} >= :seconds - 1
-    and coalesce(process.db, database()) = database()
-order by trx.trx_lock_structs + trx.trx_tables_locked > 0 desc, age desc limit 3;
+where process.id in :sessions and not {waits-for-lock} order by age desc limit 3;
 
--- name: sessions-older-than
-select process.id, concat(process.user, '@', process.host), process.time
-from {sessions-and-transactions}
-where not {waits-for-lock} and process.time >= :seconds - 1 and process.db = database()
-order by process.command = 'Sleep', process.time limit 3;
+-- name: row-lock-waits-mariadb
+select waiting.trx_mysql_thread_id, blocking.trx_mysql_thread_id
+from information_schema.innodb_lock_waits
+join information_schema.innodb_trx as waiting on waiting.trx_id = requesting_trx_id
+join information_schema.innodb_trx as blocking on blocking.trx_id = blocking_trx_id;
+
+-- name: row-lock-waits
+select waiting.trx_mysql_thread_id, blocking.trx_mysql_thread_id
+from performance_schema.data_lock_waits
+join information_schema.innodb_trx as waiting on waiting.trx_id = requesting_engine_transaction_id
+join information_schema.innodb_trx as blocking on blocking.trx_id = blocking_engine_transaction_id;
+
+-- name: table-lock-holders
+-- A lock that excludes writers blocks whoever waits, and every lock blocks a waiting exclusive one.
+-- Without a prefix, the tables are those for which a session waits.
+select distinct processlist_id
+from performance_schema.metadata_locks as held
+join performance_schema.threads on thread_id = held.owner_thread_id
+left join performance_schema.metadata_locks as awaited on awaited.lock_status = 'PENDING'
+    and awaited.object_schema = held.object_schema and awaited.object_name = held.object_name
+where held.object_type = 'TABLE' and held.object_schema = database()
+    and held.lock_status = 'GRANTED'
+    and if(:prefix = '', awaited.lock_type is not null, locate(:prefix, held.object_name) = 1)
+    and (awaited.lock_type in ('EXCLUSIVE', 'SHARED_NO_READ_WRITE') or held.lock_type in (
+        'EXCLUSIVE', 'SHARED_NO_READ_WRITE', 'SHARED_NO_WRITE', 'SHARED_READ_ONLY'
+    ));
 
 -- name: program-name
 select attr_value from performance_schema.session_connect_attrs

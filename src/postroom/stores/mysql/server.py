@@ -92,6 +92,8 @@ class MysqlServer:
         number = mysql_errors.number(error)
         if number == mysql_errors.DEADLOCK:
             return Cause.CONFLICT
+        if number == mysql_errors.LOCK_TIMEOUT:
+            return Cause.LOCKED
         if number is None or number in mysql_errors.LOST or number in mysql_errors.READ_ONLY:
             return Cause.LOST
         return Cause.SCHEMA if number in mysql_errors.MISSING else Cause.OTHER

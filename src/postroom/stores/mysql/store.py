@@ -21,13 +21,14 @@ from datetime import timedelta
 from functools import partial
 from typing import Any, cast
 
+from postroom.connections.failures.mysql_errors import LOCK_TIMEOUT
 from postroom.connections.failures.outages import mysql_number
 from postroom.diagnostics import Problem
 from postroom.errors import MessageTooLarge, SchemaMismatch
 from postroom.store.lock_holders import LockHolders
 from postroom.store.statement import Executor, Row, Scalar, Statement
 from postroom.stores.mysql.drift import PRIVILEGE_HINT, cluster_problems, find_drift
-from postroom.stores.mysql.lock_holders import find_lock_holders
+from postroom.stores.mysql.lock_holders import find_lock_holders, table_lock_holders
 from postroom.stores.mysql.server import MysqlServer
 from postroom.stores.passwords import Password
 from postroom.stores.polling.server import Mode
@@ -40,7 +41,6 @@ from postroom.stores.sql import migrations
 from postroom.stores.sql.statements import Values
 
 _UNKNOWN_VARIABLE = 1193
-_LOCK_TIMEOUT = 1205
 _DENIED, _NO_TABLE_OR_COLUMN = 1142, (1146, 1054, 1143)
 _NEEDING = {
     "select": "select unknown_column from {}",
@@ -131,7 +131,7 @@ class _MysqlCaller(Caller):
                     return await lock()
                 except Exception as error:
                     is_early = time.monotonic() - began < timeout
-                    if mysql_number(error) != _LOCK_TIMEOUT or not is_early:
+                    if mysql_number(error) != LOCK_TIMEOUT or not is_early:
                         raise
             # Two puts of one deadlock may be in different queues, and must get a turn at once.
             seconds = 1 + secrets.randbelow(2)
@@ -272,8 +272,11 @@ class MysqlStore(PollingStore):
         return await self._pool.run(None, cluster_problems)
 
     async def lock_holders(self, *, within: timedelta) -> LockHolders:
-        """Return who may block the waits that began in this time and have lasted a few seconds."""
+        """Return who blocks the waits that began in this time and have lasted a few seconds."""
         return await self._pool.run(None, lambda tx: find_lock_holders(tx, within))
+
+    async def _table_lock_holders(self, tx: Transaction) -> LockHolders:
+        return await table_lock_holders(tx, self.prefix)
 
     async def _poll(self) -> Collection[Any]:
         """Report only committed rows: after an early wakeup, the commit would go unnoticed."""

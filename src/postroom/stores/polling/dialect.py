@@ -3,6 +3,7 @@
 import asyncio
 from typing import cast
 
+from postroom.connections.failures.mysql_errors import LOCK_TIMEOUT
 from postroom.connections.failures.outages import mysql_number
 from postroom.errors import StoreUnavailable
 from postroom.stores.polling import transaction
@@ -12,7 +13,6 @@ from postroom.stores.polling.server import Mode
 from postroom.stores.sql.dialect import Batch, Procedure, Transaction
 from postroom.stores.sql.queries import Migration
 
-_LOCK_TIMEOUT = 1205
 _ALTER_RETRIES = 30
 _RETRY_DELAY = 1.0
 
@@ -43,7 +43,7 @@ class PollingDialect(StepwiseActions):
             try:
                 return await self._pool.run(Mode.ALTER, procedure, slow=True, checked=False)
             except StoreUnavailable as error:
-                if mysql_number(error.__cause__ or error) != _LOCK_TIMEOUT:
+                if mysql_number(error.__cause__ or error) != LOCK_TIMEOUT:
                     raise
             await asyncio.sleep(_RETRY_DELAY)
         raise StoreUnavailable(

@@ -10,6 +10,7 @@ from dataclasses import dataclass
 from postroom._internal.tasks import to_its_end
 from postroom.connections.failures.outages import too_many_connections, wrong_server
 from postroom.errors import StoreError, StoreUnavailable
+from postroom.store.lock_holders import LockHolders
 from postroom.stores.connecting import AT_LIMIT, Slots, as_connection_error
 from postroom.stores.current_server import CurrentServer
 from postroom.stores.polling.server import Cause, Connection, Mode, Server, Timeouts
@@ -43,6 +44,7 @@ class Pool:
         timeouts: Timeouts,
         now: Callable[[], int | None],
         check: Procedure[None],
+        table_locks: Procedure[LockHolders],
     ) -> None:
         """Configure the pool; `check` raises SchemaMismatch unless the tables can be used."""
         self._server = server
@@ -52,6 +54,7 @@ class Pool:
         self._timeouts = timeouts
         self._now = now
         self._check = check
+        self._table_locks = table_locks
         self._checked = False
         self._current = CurrentServer()
         self._slots: Slots | None = None
@@ -173,6 +176,10 @@ class Pool:
                 if cause is Cause.SCHEMA and checked:
                     self._checked = False
                     await self._retrying(Mode.READ, self._check, slow=False, checked=False)
+                # A read waits for no row, so a table is locked.
+                if cause is Cause.LOCKED and mode in (Mode.READ, None):
+                    locks = await self._retrying(None, self._table_locks, slow=False, checked=False)
+                    raise StoreUnavailable(locks.table_error(self._server.location)) from error
                 stale = cause is Cause.LOST and this.reused and not this.committing
                 if not left or not (stale or cause is Cause.CONFLICT):
                     raise self._translate(error) from error

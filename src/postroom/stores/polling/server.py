@@ -50,6 +50,8 @@ class Cause(Enum):
     """A deadlock: an immediate retry is likely to succeed."""
     LOST = auto()
     """The server is down or was demoted, so no connection to it is reused."""
+    LOCKED = auto()
+    """Another session has held a lock for too long."""
     SCHEMA = auto()
     """A table or column is missing."""
     OTHER = auto()

@@ -19,6 +19,7 @@ from postroom.message import Entry
 from postroom.store import IDLE_INTERVALS, Addressed, Query, StoreFeatures, Swept, inbox_route
 from postroom.store.finding_work import PendingWork
 from postroom.store.lane import Lane
+from postroom.store.lock_holders import LockHolders
 from postroom.store.outcome import Settled
 from postroom.store.statement import Executor, Statement
 from postroom.stores.actions import Action
@@ -90,13 +91,27 @@ class PollingStore(ServerStore):
         self._clock = clock
         self._migrations = load_migrations(self._package, prefix)
         self._pool = Pool(
-            server, sql, size=connections, timeouts=timeouts, now=self._now, check=self._check
+            server,
+            sql,
+            size=connections,
+            timeouts=timeouts,
+            now=self._now,
+            check=self._check,
+            table_locks=self._table_lock_holders,
         )
         self._dialect = PollingDialect(self._pool, server.location)
         self._backlog: reading.FirstSeqs = {}
         self._progress = sweeping.Progress()
         self._poll_interval = poll_interval
         self._poller: Poller | None = None
+
+    async def _table_lock_holders(self, _tx: Transaction, /) -> LockHolders:
+        """Return who keeps the tables from being read, if the server tells."""
+        return LockHolders(how_to_find="look for a migration that is running")
+
+    async def is_read_only(self) -> bool:
+        """Return whether the server or the database refuses writes."""
+        return await self._pool.run(None, lambda tx: tx.connection.is_read_only())
 
     def _configure(self, url: str, timeouts: Timeouts, password: Password | None) -> Server:
         """Set up what only this database has, and return its server; opens nothing."""

@@ -7,18 +7,15 @@ select {transaction-settings};
 
 -- name: begin-write
 begin isolation level read committed;
-select set_config('lock_timeout', '{lock}', true), {transaction-settings};
+select {transaction-settings};
 
--- name: restore-for-begin-read
+-- name: restore-session
 -- A session that `own-session` has configured behaves like any other in a transaction.
-set local lock_timeout to default;
-{restore-for-begin-write};
-
--- name: restore-for-begin-write
 set local plan_cache_mode to default;
 
 -- name: transaction-settings
 set_config('statement_timeout', '{statement}', true),
+    set_config('lock_timeout', '{lock}', true),
     set_config('idle_in_transaction_session_timeout', '{idle}', true),
     set_config('jit', 'off', true),
     set_config('enable_seqscan', 'off', true),
@@ -264,10 +261,29 @@ select pg_backend_pid();
 -- name: notify
 select pg_notify(:channel, :payload);
 
+-- name: ends-of-chain
+-- The sessions at the ends of the chains of waits: a migration may itself wait for an idle
+-- transaction. Another role's times are null without pg_read_all_stats. A prepared transaction has
+-- no session, and its locks have no pid.
+select pid, coalesce(cast(usename as text), ''), coalesce(application_name, ''),
+    cast(extract(epoch from statement_timestamp() - coalesce(xact_start, state_change)) as float8)
+from chain join pg_stat_activity using (pid)
+where cardinality(pg_blocking_pids(pid)) = 0
+union
+select 0, cast(owner as text), gid,
+    cast(extract(epoch from statement_timestamp() - prepared) as float8)
+from chain
+join pg_locks as awaited on awaited.pid = chain.pid and not awaited.granted
+join pg_locks as held on held.pid is null and 0 = any (pg_blocking_pids(chain.pid))
+    and held.locktype = awaited.locktype
+    and (held.database, held.relation, held.transactionid, held.objid)
+        is not distinct from (awaited.database, awaited.relation, awaited.transactionid, awaited.objid)
+join pg_locks as own on own.pid is null and own.virtualtransaction = held.virtualtransaction
+join pg_prepared_xacts on transaction = own.transactionid
+order by 4 desc nulls last limit 3;
+
 -- name: lock-holders
--- The ends of the chains of waits: a migration may itself wait for an idle transaction.
 -- A handler's transaction has written to the inbox.
--- Another role's times are null without pg_read_all_stats.
 with recursive chain (pid) as (
     select pid from pg_locks join pg_stat_activity using (pid)
     where datname = current_database() and not granted and statement_timestamp() - waitstart
@@ -278,8 +294,24 @@ with recursive chain (pid) as (
     union
     select unnest(pg_blocking_pids(pid)) from chain
 )
-select pid, coalesce(cast(usename as text), ''), coalesce(application_name, ''),
-    cast(extract(epoch from statement_timestamp() - coalesce(xact_start, state_change)) as float8)
-from chain join pg_stat_activity using (pid)
-where cardinality(pg_blocking_pids(pid)) = 0
-order by 4 desc nulls last limit 3;
+{ends-of-chain};
+
+-- name: table-lock-holders
+-- Who keeps Postroom's tables from being read. A request for such a lock blocks readers too.
+with recursive chain (pid) as (
+    select pid from pg_locks
+    join pg_class as locked on locked.oid = relation
+    join pg_class as inbox on inbox.oid = to_regclass('postroom_inbox')
+    where locktype = 'relation' and mode = 'AccessExclusiveLock'
+        and locked.relnamespace = inbox.relnamespace
+        and starts_with(locked.relname, left(inbox.relname, -length('inbox')))
+        and database = (select oid from pg_database where datname = current_database())
+    union
+    select unnest(pg_blocking_pids(pid)) from chain
+)
+{ends-of-chain};
+
+-- name: is-read-only
+-- The default of a role or a session says nothing about the other roles.
+select pg_is_in_recovery() or setting = 'on' and source not in ('user', 'database user', 'client', 'session')
+from pg_settings where name = 'default_transaction_read_only';

@@ -266,12 +266,18 @@ class Database:
                 if is_lock_timeout(error):
                     if await self.stalled_sessions.end(self.query_once) and left:
                         continue
-                    hint = await other_roles_hint(self.query_once)
-                    raise StoreUnavailable(translate(error, self.location).reason + hint) from error
+                    raise StoreUnavailable(await self._lock_timeout_reason(error)) from error
                 if procedure is self.check:  # `store_error` would rerun the check endlessly
                     raise translate(error, self.location) from error
                 raise await self.store_error(error) from error
         raise AssertionError("unreachable")
+
+    async def _lock_timeout_reason(self, error: BaseException) -> str:
+        from postroom.stores.postgresql import lock_holders  # noqa: PLC0415 - not for a put
+
+        if (locks := await lock_holders.table_lock_holders(self.query_once)).holders:
+            return locks.table_error(self.location)
+        return translate(error, self.location).reason + await other_roles_hint(self.query_once)
 
     async def _transaction[T](self, begin: str, procedure: Procedure[T], timeout: timedelta) -> T:
         seconds = timeout.total_seconds() + 1
@@ -285,7 +291,7 @@ class Database:
             marker = marker_sql(self.sql["mark-transaction"], seconds)
             start = f"{self._begin(begin, timeout)}, {marker}"
             if self._sessions.get(connection) is not None:
-                start += "; " + self.sql[f"restore-for-{begin}"]
+                start += "; " + self.sql["restore-session"]
             await _repeatable(connection.execute(start, timeout=seconds))
             result = await procedure(Transaction(connection, self.sql, self.now(), seconds))
             await connection.execute("commit", timeout=seconds)

@@ -28,7 +28,7 @@ from postroom.store.external import (
 )
 from postroom.store.finding_work import NewRow, PendingWork
 from postroom.store.lane import Lane, Lease, Load
-from postroom.store.lock_holders import LockHolder, LockHolders
+from postroom.store.lock_holders import LockHolders
 from postroom.store.outcome import Settled
 from postroom.store.reserved_ids import all_workers
 from postroom.store.statement import Statement
@@ -39,6 +39,7 @@ from postroom.stores.postgresql.dialect import PostgresqlDialect
 from postroom.stores.postgresql.drift import find_drift, order_problems
 from postroom.stores.postgresql.home import tolerate_unreadable_home
 from postroom.stores.postgresql.listener import FLAG_MICROS, Listener
+from postroom.stores.postgresql.lock_holders import find_lock_holders
 from postroom.stores.postgresql.low_water_marks import LOOKBACK, Marks
 from postroom.stores.postgresql.names import Names, migrations, queries
 from postroom.stores.postgresql.pending import PendingSearch
@@ -267,27 +268,11 @@ class PostgresqlStore(ServerStore):
 
     async def lock_holders(self, *, within: timedelta) -> LockHolders:
         """Return who blocks the waits that began in this time and have lasted for a few seconds."""
-        seconds = min(int(within.total_seconds()), 2**31 - 1)
-        for only_handlers in (True, False):
-            values = {"seconds": seconds, "only_handlers": only_handlers}
-            if rows := await self._database.read(methodcaller("rows", "lock-holders", **values)):
-                break
-        holders = [
-            LockHolder(
-                session=pid,
-                user=user,
-                application=application,
-                seconds=age,
-                end_statement=f"select pg_terminate_backend({pid})",
-            )
-            for pid, user, application, age in rows
-        ]
-        is_hidden = any(holder.seconds is None for holder in holders)
-        return LockHolders(
-            holders=holders,
-            blocks_handlers=only_handlers,
-            missing_grant="pg_read_all_stats" if is_hidden else "",
-        )
+        return await find_lock_holders(self._database.query_once, within)
+
+    async def is_read_only(self) -> bool:
+        """Return whether the server or the database refuses every role's writes."""
+        return bool(await self._database.read(methodcaller("value", "is-read-only")))
 
     # External routes
 
