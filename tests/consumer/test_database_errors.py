@@ -7,6 +7,7 @@ import psycopg
 import pytest
 
 from postroom import Backoff, events
+from postroom.consumer.attempts import classification
 from postroom.observe.health import Health
 from tests.consumer.conftest import OrderPlaced
 from tests.consumer.postgresql import KINDS, SERVERS, postgresql_billing
@@ -128,3 +129,19 @@ async def test_a_first_probe_that_times_out_pauses_the_consumer(server):
             await until(lambda: task.done() or billing.count(events.ConsumerPaused))
 
             assert not task.done()
+
+
+async def test_a_full_disk_under_the_handlers_table_counts_no_attempt(server, monkeypatch):
+    monkeypatch.setattr(classification, "_MIN_SECONDS", 0)
+    async with postgresql_billing("psycopg", server) as billing:
+        billing.query(
+            "create function no_space() returns trigger language plpgsql as "
+            "$$ begin raise 'could not extend file' using errcode = 'disk_full'; end $$"
+        )
+        billing.query("create trigger no_space before insert on effect execute function no_space()")
+        await billing.publish(OrderPlaced("ann", 1))
+        async with running(billing.consumer(probe=PROBE), billing.broker):
+            await until(lambda: billing.count(events.RolledBack) >= 8, within=20)
+            billing.query("drop trigger no_space on effect")
+            assert await until(billing.effects) == [("ann", 1)]
+        assert billing.count(events.HandlerFailed) == 0

@@ -98,6 +98,35 @@ async def test_an_outage_of_more_ticks_than_one_transaction_takes(store, clock, 
     assert sum(record.count for record in await store.audit(limit=10)) == 2500 - count
 
 
+@pytest.mark.parametrize(("missed", "early"), [("latest", 1), ("skip", 0), ("all", 4)])
+async def test_ticks_resume_after_the_clock_was_ahead(store_url, clock, monkeypatch, missed, early):
+    async def now():
+        return clock.now()
+
+    store = open_store(store_url)
+    monkeypatch.setattr(store, "now", now)
+    await store.open()
+    try:
+        await store.migrate()
+        scheduler = process(store, "30 * * * *", missed=missed)
+        await catch_up(scheduler)
+        clock.advance(timedelta(hours=4))
+        await catch_up(scheduler)
+        assert len(await ticks(store)) == early
+
+        clock.set_back(timedelta(hours=4))
+        await catch_up(scheduler)
+        (record,) = await store.schedules()
+        assert f"{record.next_tick:%H:%M}" == "12:30"
+        for minutes in (30, 60, 60, 60, 60):
+            clock.advance(timedelta(minutes=minutes))
+            await catch_up(scheduler)
+
+        assert sorted(await ticks(store)) == [f"01 {hour}:30" for hour in range(12, 17)]
+    finally:
+        await store.close()
+
+
 async def test_a_changed_schedule_finishes_the_old_one_and_has_no_past(store, clock):
     await catch_up(process(store, "0 13 * * *"))
     clock.advance(timedelta(hours=3))

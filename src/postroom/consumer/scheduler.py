@@ -109,7 +109,10 @@ class Scheduler:
         now = now or await store.now()
         wait = _LONGEST_WAIT
         for name, (rules, schedule) in self._periodic.items():
-            wait = min(wait, await self._advance(store, rules, schedule, records.get(name), now))
+            own = records.get(name)
+            if own and own.covered_until > now + MISSED_AFTER and await _rewind(store, own):
+                return timedelta(0)
+            wait = min(wait, await self._advance(store, rules, schedule, own, now))
         for record in records.values():
             if record.name not in self._periodic and _is_abandoned(record, now):
                 retired = replace(record, next_tick=None, revision=record.revision + 1)
@@ -289,6 +292,25 @@ async def _keep_declared(
     if record.next_tick is None or record.next_tick <= now:
         changed = replace(record, next_tick=schedule.next_after(now), revision=record.revision + 1)
         await store.advance_schedule(changed, (), ())
+
+
+async def _rewind(store: Store, record: ScheduleRecord) -> bool:
+    """Resume a task that a wrong clock has moved into the future; return whether it had.
+
+    A tick that has run early keeps its id, so the inbox drops it when its time comes.
+    """
+    now = await store.now()  # the time of `catch_up` may be old
+    if record.covered_until <= now + MISSED_AFTER:
+        return False
+    rewound = replace(
+        record,
+        covered_until=max(now - MISSED_AFTER, min(record.created_at, now)),
+        last_tick=None,
+        next_tick=None,
+        revision=record.revision + 1,
+    )
+    await store.advance_schedule(rewound, (), ())
+    return True
 
 
 def _ticks_while_removed(record: ScheduleRecord, now: datetime) -> list[datetime]:

@@ -17,6 +17,7 @@ from postroom.connections.failures.outages import (
     caused_by_server,
     conflict,
     connection_lost,
+    disk_full,
     failed_statement,
     network_failure,
     outage,
@@ -66,7 +67,7 @@ class OutageClassifier:
     a handler can cause the same error: through a second database, a lock of its own, or a pause
     longer than the server's idle-in-transaction timeout. These rules separate the two cases:
 
-    - If a probe of the database fails after the error, it is an outage, however long it lasts.
+    - A full disk is an outage, however long it lasts. So is an error after which a probe fails.
     - A message's first such error is treated as an outage without a probe.
     - From the second one on, only that message waits and the others continue. It is retried without
       counting until it has failed more than `_MAX_UNCOUNTED` times over at least `_MIN_SECONDS`,
@@ -249,7 +250,8 @@ class FailureClassifier:
             outage_reason = outage_reason or reason_without_sql(error)
             counts_at_once = caused_by_data(error)
         if outage_reason is not None:
-            if not counts_at_once and self._outages.is_first(message.id):
+            # The probe would miss a full disk that has only the handler's table.
+            if not counts_at_once and (disk_full(error) or self._outages.is_first(message.id)):
                 return Unavailable(printable(outage_reason))
             reason = await self._check(self._database.probe())
             if reason is not None:

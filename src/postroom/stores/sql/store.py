@@ -711,7 +711,11 @@ class SqlStore(SqlWriter):
         async def write(tx: Transaction) -> bool:
             if not await schedules.write(tx, record):
                 return False
-            await self._keep_in(tx, ticks)
+            if ids := [tick.message.id for tick in ticks]:
+                # After a wrong clock, a tick may be stored already, which MySQL would refuse.
+                query = Query(route=inbox_route(record.consumer), ids=ids)
+                stored = {row.message.id for row in await admin.find(tx, query, len(ids))}
+                await self._keep_in(tx, [tick for tick in ticks if tick.message.id not in stored])
             if skipped:
                 detail = skip_detail(record.name, skipped)
                 await admin.record(tx, "skip", record.consumer, detail, len(skipped))
