@@ -90,7 +90,15 @@ def test_old_messages_need_force_and_filters_apply(shop, sent):
 
 
 @pytest.mark.usefixtures("sent")
-@pytest.mark.parametrize("damage", [lambda data: data[:-9], lambda _: gzip.compress(b"{}")])
+@pytest.mark.parametrize(
+    "damage",
+    [
+        lambda data: data[:-9],
+        lambda _: gzip.compress(b"{}"),
+        lambda _: gzip.compress(b'{"x":' + b"[" * 100_000),
+    ],
+    ids=["cut", "empty object", "nested"],
+)
 def test_a_damaged_file_is_refused_before_any_change(shop, damage):
     shop.cli(*PRUNE)
     last = files(shop)[-1]
@@ -100,6 +108,15 @@ def test_a_damaged_file_is_refused_before_any_change(shop, damage):
 
     assert (result.code, sql(COLUMNS)) == (2, [])
     assert last.name in result.err
+
+
+def test_a_message_over_the_limits_is_refused_before_any_change(shop, sent):
+    shop.cli(*PRUNE)
+
+    result = shop.cli(*REPLAY, "--since=1h", POSTROOM_LIMITS__MAX_PAYLOAD_BYTES="1")
+
+    assert (result.code, sql(COLUMNS)) == (2, [])
+    assert f"{sent[0]} cannot be replayed" in result.err
 
 
 @pytest.mark.parametrize(

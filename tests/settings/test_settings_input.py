@@ -122,3 +122,13 @@ def test_a_character_that_is_hard_to_see_is_named(tmp_path, line, name):
 
     with pytest.raises(SettingsError, match=name):
         Settings.load(tmp_path / "postroom.toml", {})
+
+
+@pytest.mark.parametrize(
+    "text",
+    ["x = " + "[" * 100_000 + "]" * 100_000, "a." * 100_000 + "a = 1", "x = " + "1" * 100_000],
+    ids=["arrays", "keys", "digits"],
+)
+def test_a_file_past_the_parsers_limits_is_refused_with_its_name(tmp_path, text):
+    with pytest.raises(SettingsError, match=r"postroom\.toml: a value is nested too deeply"):
+        load(tmp_path, text)

@@ -32,6 +32,10 @@ def read_file(file: Path) -> Mapping[str, Any]:
         raise SettingsError(f"{file}: cannot be read: {error.strerror}") from error
     except tomllib.TOMLDecodeError as error:
         raise SettingsError(f"{file}: not valid TOML: {error}{_syntax_hint(error)}") from error
+    except (RecursionError, ValueError) as error:  # the parser's own limits
+        raise SettingsError(
+            f"{file}: a value is nested too deeply, or a number is too long, for any setting"
+        ) from error
     _check_paths(document, file)
     return document
 

@@ -140,7 +140,7 @@ def read_file(path: Path) -> Iterator[Entry]:
                 number += 1
                 if text.strip():
                     yield decode_line(text)
-    except (*_READ_ERRORS, ValueError, msgspec.DecodeError) as error:
+    except (*_READ_ERRORS, ValueError, RecursionError, msgspec.DecodeError) as error:
         problem = f"cannot read {path} at line {max(number, 1)}: {error}"
         fix = "restore the file as plain or gzipped JSON Lines, or move it away"
         raise InvalidOperation(problem, fix=fix) from error

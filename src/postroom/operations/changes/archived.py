@@ -9,8 +9,8 @@ from itertools import islice
 from pathlib import Path
 
 from postroom._internal.clock import to_micros
-from postroom.errors import InvalidOperation, MessageNotFound
-from postroom.message import Entry
+from postroom.errors import InvalidOperation, MessageNotFound, MessageTooLarge
+from postroom.message import Entry, Limits, Message
 from postroom.operations.archive.files import (
     FOLDER_FIX,
     decode_line,
@@ -137,7 +137,9 @@ async def _read_order(
     async for page in _pages(files):
         rows = list(map(SentRow.of, page))
         matches = set(matching_sent(rows, spellings))
-        for row in rows:
+        for entry, row in zip(page, rows, strict=True):
+            if row in matches:
+                _require_within_limits(entry.message, sources.postroom.settings.limits)
             order.add_archived(row, is_selected=row in matches)
         if ids := sorted({row.id for row in matches}):
             stored = [SentRow.of(entry) async for entry in scan_rows(store, Query(ids=ids))]
@@ -152,6 +154,16 @@ async def _read_order(
     await order.add_rest_of_keys()
     await order.sort(limit=limit)
     return order
+
+
+def _require_within_limits(message: Message, limits: Limits) -> None:
+    try:
+        limits.check([message])
+    except MessageTooLarge as error:
+        problem = f"the archived message {message.id} cannot be replayed: {error.reason}"
+        raise InvalidOperation(
+            problem, fix="select the other messages, or raise the limit"
+        ) from error
 
 
 async def plan_archived(
