@@ -127,7 +127,8 @@ def test_status_names_three_blocked_keys_and_says_where_the_others_are_shown(sho
 
     named = [text.split()[3] for text in problems if "dead replay --route parcels" in text]
     assert named == ["a", "b", "c"]
-    assert "route parcels: 2 more blocked keys (postroom held list --route parcels)" in problems
+    more = "route parcels: 2 more blocked keys, 5 in all (postroom held list --route parcels)"
+    assert more in problems
 
 
 ONE_ROUTE = 'store = "sqlite:///shop.db"\nbroker = "sqlite:///broker.db"\n'

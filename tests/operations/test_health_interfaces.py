@@ -276,7 +276,9 @@ async def test_the_status_command_does_not_write_to_the_embedded_broker(site):
     ("cause", "link"),
     [
         ("dead_letter", "dead?route=inbox:billing"),
-        ("blocked_inbox", "held?route=inbox:billing"),
+        ("blocked_inbox", "dead?route=inbox:billing"),
+        ("own_outbox", "search?route=default&state=pending"),
+        ("queued", "workers"),
         ("paused", None),
     ],
 )
@@ -293,4 +295,4 @@ async def test_the_console_links_a_finding_and_redacts_the_error_that_it_quotes(
             assert "paused by an outage, because hidden" in page.text
             assert "the bank is closed" not in page.text
         else:
-            assert any("billing:" in label and str(url).endswith(link) for label, url in page.links)
+            assert str(page.link_of("billing:")).endswith(link)

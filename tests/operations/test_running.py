@@ -153,7 +153,7 @@ async def test_the_timeline_names_a_task_that_succeeded(tmp_path, monkeypatch):
     assert [outcome.handler for outcome in remembered] == ["long", app.quick.name]
     assert remembered[0].seconds >= 0.3
     assert (noted.handler, noted.seconds) == ("long", pytest.approx(remembered[0].seconds, abs=0.1))
-    assert forgotten.detail == "what ran, and for how long, is no longer known"
+    assert (forgotten.text, forgotten.detail) == ("handled", "")
 
 
 # With recorded heartbeats

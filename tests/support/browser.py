@@ -19,10 +19,18 @@ FLAGS = [
     "--disable-sync",
 ]
 TIMEOUT_MS = 60_000
+_OVERFLOWING = """() => [document.documentElement, ...document.querySelectorAll("td, th, .card")]
+    .filter((one) => one.clientWidth && one.scrollWidth > one.clientWidth + 1)
+    .map((one) => `${one.tagName} ${one.innerText.slice(0, 60)}`)"""
+
+
+async def assert_legible(page):
+    """The page does not scroll sideways, and no text leaves its cell or card."""
+    assert await page.evaluate(_OVERFLOWING) == [], (page.url, page.viewport_size)
 
 
 @asynccontextmanager
-async def browsing(shop):
+async def browsing(shop, width=1280):
     """Serve the console, and yield a page that is signed in; the page must log no errors."""
     chromium = shutil.which("chromium") or shutil.which("chromium-browser") or missing("Chromium")
     login, stop = TokenLogin(User("alice", role="operator")), asyncio.Event()
@@ -36,7 +44,9 @@ async def browsing(shop):
                 browser = await playwright.chromium.launch(
                     executable_path=chromium, args=FLAGS, chromium_sandbox=False
                 )
-                page = await browser.new_page(base_url=url)
+                page = await browser.new_page(
+                    base_url=url, viewport={"width": width, "height": 720}
+                )
                 page.set_default_timeout(TIMEOUT_MS)
                 errors, requests = [], []
                 page.on("console", lambda one: one.type == "error" and errors.append(one.text))

@@ -45,7 +45,8 @@ async def test_actions_on_a_dead_letter(system, visitor, button, result, state, 
     head, other = await system.parked("a"), await system.parked("b")
 
     preview = await visitor.follow(await visitor.get("message", id=head), button)
-    assert "Held behind it: 1 message" in preview.text
+    effect = "follow in order" if action == "replay" else "then run without it"
+    assert f"Held behind it: 1 message, which will {effect}." in preview.text
     assert result in (await visitor.submit(preview)).text
 
     found = await states(system)
@@ -235,10 +236,12 @@ async def test_an_operator_pauses_and_resumes_a_consumer(system, visitor, monkey
     assert not await audited(system)
 
     paused = await visitor.submit(form, reason="bad release")
-    overview = await visitor.get("/")
+    overview, reloaded = await visitor.get("/"), await visitor.get(form.response.url)
     await visitor.submit(await visitor.follow(overview, "Resume"))
 
     assert "Consumer billing is paused" in paused.text
+    assert "Consumer billing is paused Paused by web:alice" in reloaded.text
+    assert "Consumer billing is not paused" in (await visitor.follow(reloaded, "Resume")).text
     assert "paused by web:alice" in overview.text
     assert "bad release" in (await visitor.get("audit")).text
     assert await audited(system) == [("web:alice", "resume", 1), ("web:alice", "pause", 1)]

@@ -100,7 +100,7 @@ async def test_many_outboxes(tmp_path):
                 run(connection, store.keep([Kept("billing", message, Dead(name, blocks=False))]))
 
         overview = await visitor.get("")
-        dead = await visitor.follow(overview, "Outbox acme: consumer billing: 1 dead")
+        dead = await visitor.get(overview.link_of("Outbox acme: consumer billing: 1 dead"))
         await visitor.submit(await visitor.follow(dead, "Discard"))
         choice = await visitor.get("dead", type="order")
 

@@ -8,10 +8,10 @@ from unittest.mock import AsyncMock
 
 import pytest
 
-from postroom import Message, Postroom, Settings
+from postroom import Message, Postroom, Settings, SyncOutbox
 from postroom.codecs import encode
 from postroom.desk.desk import Desk
-from postroom.errors import BrokerUnavailable, StoreUnavailable
+from postroom.errors import BrokerUnavailable, ListingUnavailable, StoreUnavailable
 from postroom.operations import Selection
 from postroom.operations.payloads import Payload
 from postroom.operations.status import history, reader
@@ -21,6 +21,7 @@ from postroom.web import charts
 from tests.operations.system import DAY
 from tests.support.dead_letters import named, reject
 from tests.support.protobuf import protobuf_class
+from tests.support.workers import attempt_at, record
 from tests.web.visitor import LISTS, console_of, keep, visiting
 
 MARKUP = "\"'><x-bad onx=1>{{7*7}}</textarea>&lt;"
@@ -118,7 +119,7 @@ async def test_an_empty_system_says_so(visitor):
         "No blocked keys",
         "Nothing is scheduled",
         "No worker is recorded",
-        "No problems in the configuration",
+        "found nothing",
         "No consumers",
         "No changes yet",
     )
@@ -136,10 +137,62 @@ async def test_the_overview_links_each_problem_to_its_messages(system, visitor):
     assert "Degraded" in page.text
     assert "Dead letters 2 Blocked keys 1" in page.text
     assert "Outbox 1 Broker 0 Inbox 0" in page.text
-    assert head in (await visitor.follow(page, "Route parcels: 1 dead")).text
-    assert letter in (await visitor.follow(page, "Group billing: 1 dead letter")).text
-    (parked,) = [text for text, _ in page.links if f"blocked by the dead letter {head}" in text]
-    assert "a route parcels 1 parcel dead" in (await visitor.follow(page, parked)).text
+    assert (await visitor.get(page.link_of("Route parcels: 1 dead"))).picks == [f"parcels={head}"]
+    assert letter in (await visitor.get(page.link_of("Group billing: 1 dead letter"))).text
+    assert page.link_of("key a is blocked").params["id"] == head
+    unsent = await visitor.get(page.link_of("1 unsent and no relay alive"))
+    assert "route parcels held" in unsent.text
+    assert head not in unsent.text
+
+
+async def test_the_tiles_count_the_outbox_of_a_consumers_own_database(system):
+    billing = await named(system, "billing", "billing.db")
+    message = Message(type="paid", payload=b"{}")
+    with billing.begin() as connection:
+        SyncOutbox(billing.store).put(connection, message)
+        connection.execute("update postroom_outbox set state = 'dead', settled_at = created_at")
+
+    async with visiting(console_of(system.postroom, billing)) as visitor:
+        page = await visitor.get("")
+        listed = await visitor.get(page.link_of("The database of billing: route default: 1 dead"))
+
+    assert "Dead letters 1" in page.text
+    assert message.id in listed.text
+
+
+async def test_a_key_that_waits_for_its_first_retry_is_named_beside_its_tile(system, visitor):
+    message = Message(type="order", key="a", payload=b"{}")
+    keep(system, Kept("billing", message, Retry(delay=DAY, error="later"), 1))
+    await record(system.postroom.store, attempt_at(datetime.now(UTC), message), consumer="billing")
+
+    page = await visitor.get("")
+
+    assert "Healthy Nothing needs action yet. 1 blocked key will be retried." in page.text
+    assert "Blocked keys 1" in page.text
+
+
+async def test_a_backlog_that_cannot_be_listed_is_not_called_healthy(system, visitor, monkeypatch):
+    refusing = AsyncMock(side_effect=ListingUnavailable("the account may not list queues"))
+    monkeypatch.setattr(system.postroom.broker, "queues", refusing)
+
+    overview, doctor = await visitor.get(""), await visitor.get("doctor")
+
+    assert "Partly checked" in overview.text
+    for page in (overview, doctor):
+        assert "may not list queues" in page.text
+        assert "Healthy" not in page.text
+        assert "No problems" not in page.text
+
+
+async def test_spaces_around_a_filter_count_only_if_they_match(system, visitor):
+    head, spaced = await system.parked("a"), await system.parked("b ")
+    await system.parked("b")
+
+    for url in ("search", "dead", "held"):
+        for name, value in {"key": "a ", "route": " parcels", "type": "parcel\t"}.items():
+            assert head in (await visitor.get(url, **{name: value})).response.text
+        assert spaced in (await visitor.get(url, key="b ")).response.text
+    assert "Key a" in (await visitor.get("search", id=f"{head} ")).text
 
 
 async def test_the_search_box_takes_a_key_or_an_id(system, visitor):

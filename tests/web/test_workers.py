@@ -114,7 +114,10 @@ async def test_the_pages_in_a_browser(monkeypatch, tmp_path):
         await record(app.store, attempt, consumer="billing")
         await page.goto("")
         await look("overview")
-        await page.get_by_role("link", name="a handler has been running").click()
+        slow = page.get_by_role("listitem").filter(has_text="a handler has been running")
+        await slow.get_by_role("link", name="Open the message").click()
+        await expect(page.locator("main")).to_contain_text(f"id {MARKUP}")
+        await page.goto("workers")
         for text in (f"page {MARKUP}", f"id {MARKUP}", f"LookupError: no {MARKUP}", "ValueError"):
             await expect(page.locator("main")).to_contain_text(text)
         await look("workers")

@@ -1,5 +1,7 @@
 """Use a console over ASGI, and read its pages."""
 
+import html
+import re
 from contextlib import asynccontextmanager
 from html.parser import HTMLParser
 
@@ -43,11 +45,16 @@ class Page(HTMLParser):
             self.links[-1][0] = data.strip()
 
     def link(self, text):
-        found = [
-            url for label, url in self.links if text in (label, label.partition(", because ")[0])
-        ]
+        found = [url for label, url in self.links if label == text]
         assert found, self.text
         return found[0]
+
+    def link_of(self, finding):
+        """Return the first link of the first finding that has this text."""
+        for item in re.findall(r"(?s)<li>.*?</li>", self.response.text):
+            if finding in html.unescape(item):
+                return self.response.url.join(html.unescape(re.findall('href="(.*?)"', item)[0]))
+        raise AssertionError(self.text)
 
     @property
     def picks(self):

@@ -171,6 +171,17 @@ class Context:
         """Send the browser to another page."""
         return RedirectResponse(self.url(page, **parameters), 303, HEADERS)
 
+    def trimmed(self) -> Response | None:
+        """Repeat a query that found nothing, if its values have spaces around them.
+
+        The exact values come first, because a key may end in a space.
+        """
+        given = self.query.multi_items()
+        trimmed = [(name, value.strip()) for name, value in given]
+        if self.posted or trimmed == given:
+            return None
+        return RedirectResponse(_link(self.page, trimmed), 303, HEADERS)
+
 
 async def read_form(request: Request) -> Mapping[str, str]:
     """Return the fields of a URL-encoded form."""

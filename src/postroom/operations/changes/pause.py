@@ -40,6 +40,15 @@ class PauseResult:
     warnings: Sequence[Notice] = ()
 
 
+async def read_pauses(sources: Sources) -> dict[str, Pause]:
+    """Return the pauses of the outbox's routes, and of consumers and tasks in any database."""
+    return {
+        pause.route: pause
+        for home, pause in await sources.optional("the pauses", lambda store: store.pauses())
+        if home is sources.main or consumer_of(pause.route) or periodic_task_of(pause.route)
+    }
+
+
 async def change_pause(
     sources: Sources,
     action: PauseAction,

@@ -43,6 +43,7 @@ def hung_attempts(
             fix=f"{RESTART_IF_HUNG}; if the same message hangs again, make it a dead letter",
             command=("cancel", *options, *separator, shell.quote(attempt.message_id)),
             task=attempt.handler,
+            message_id=attempt.message_id,
         )
 
 

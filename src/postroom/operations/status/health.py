@@ -179,12 +179,11 @@ def _dead_letters(
         separator = ["--"] if message_id.startswith("-") else []
         command = "dead", "replay", *options, *separator, shell.quote(message_id)
         finding = _problem(ProblemCode.DEAD_LETTERS, about, problem, *command, route=route)
-        yield replace(finding, fix="fix its cause, and run")
+        yield replace(finding, fix="fix its cause, and run", message_id=message_id)
     if part.parked and (more := part.blocked_keys - len(part.parked)) > 0:
-        problem = counted(more, "more blocked key")
-        yield _problem(
-            ProblemCode.DEAD_LETTERS, about, problem, "held", "list", *options, route=route
-        )
+        problem = f"{counted(more, 'more blocked key')}, {part.blocked_keys} in all"
+        finding = _problem(ProblemCode.DEAD_LETTERS, about, problem, route=route)
+        yield replace(finding, command=("held", "list", *options), is_about_keys=True)
 
 
 def _pause_findings(part: RouteStatus | ConsumerStatus, *arguments: str) -> Iterator[StatusFinding]:
@@ -290,6 +289,7 @@ def _outbox_problems(
     if any(unsent.values()) and not alive and (is_due or not limits.on_demand):
         problem = f"{sum(unsent.values())} unsent and no relay alive"
         finding = _problem(ProblemCode.NO_RELAY, "", problem, "relay")
+        finding = replace(finding, routes=tuple(name for name in unsent if unsent[name]))
         yield finding if is_due else replace(finding, fix=f"{_ON_DEMAND}; otherwise run")
     elif status.relays and not alive:
         # A clean stop removes the heartbeat, so this relay was killed or lost the database.

@@ -58,6 +58,12 @@ class StatusFinding(Finding):
 
     code: ProblemCode
     task: str = ""
+    message_id: str | None = None
+    """Set if it is about one message."""
+    is_about_keys: bool = False
+    """Whether it is about the blocked keys of `route`."""
+    routes: tuple[str, ...] = ()
+    """Those of its messages, if it has no single `route`."""
 
     @property
     def link(self) -> str:

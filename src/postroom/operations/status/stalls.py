@@ -264,7 +264,8 @@ def _pausing_findings(
             f"{span(now - message.first_at)}, because {message.handler} raises {message.error}"
         )
         fix = "restore what the error names"
-        finding = replace(_finding(inbox, problem, fix, sources), quoted=message.error)
+        finding = _finding(inbox, problem, fix, sources)
+        finding = replace(finding, quoted=message.error, message_id=message.message_id)
         if message.others_succeed:
             fix += (
                 ', or take it out of errors={...: "pause"} so that the message is retried, or make '

@@ -3,7 +3,7 @@
 import re
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, replace
-from datetime import datetime, timedelta
+from datetime import datetime
 
 from postroom import ids
 from postroom.broker import ALL_TOPICS, QueueStatus
@@ -29,7 +29,6 @@ from postroom.store import consumer_of, inbox_route
 
 _SUCCESS_NOTE = re.compile(r"(?P<handler>.+) succeeded after (?P<seconds>\d+\.\d) s in .+")
 """What a worker notes about a long attempt."""
-_INBOX_PRECISION = timedelta(seconds=1)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -48,7 +47,9 @@ class ConsumerOutcome:
     seconds: float | None = None
     """How long that ran, if that is still known."""
     detail: str = ""
-    """Those two as a sentence, or that they are not known."""
+    """Those two as a sentence; empty if they are not known."""
+    is_lost: bool = False
+    """Whether `no_record` is a proven loss, which `reconcile --repair` delivers again."""
 
 
 async def outcomes_of(evidence: Evidence) -> list[ConsumerOutcome]:
@@ -65,7 +66,10 @@ async def outcomes_of(evidence: Evidence) -> list[ConsumerOutcome]:
     recorded = {name: _recorded(evidence, name) for name in sorted(names)}
     if evidence.audit and None in recorded.values():
         evidence.cutoffs = await prune_cutoffs(evidence.sources)
-    return [outcome or _unrecorded(evidence, name) for name, outcome in recorded.items()]
+    return [
+        outcome or await _lost(evidence, name) or _unrecorded(evidence, name)
+        for name, outcome in recorded.items()
+    ]
 
 
 def broker_waits(evidence: Evidence, outcomes: Sequence[ConsumerOutcome]) -> Iterator[Wait]:
@@ -147,24 +151,24 @@ def _with_attempt(evidence: Evidence, outcome: ConsumerOutcome) -> ConsumerOutco
     elif note := next(filter(None, map(_SUCCESS_NOTE.fullmatch, notes)), None):
         handler, seconds = note["handler"], float(note["seconds"])
     else:
-        return _without_duration(evidence, outcome)
+        return outcome
     duration = f"{seconds:.1f} s" if seconds >= 1 else f"{1000 * seconds:.1f} ms"
     return replace(
         outcome, handler=handler, seconds=seconds, detail=f"{handler} ran for {duration}"
     )
 
 
-def _without_duration(evidence: Evidence, outcome: ConsumerOutcome) -> ConsumerOutcome:
-    workers, message = evidence.workers_of(outcome.consumer), evidence.message
-    if not workers:
-        return outcome
-    handlers = {stats.type: stats.handler for worker in workers for stats in worker.handlers}
-    handler = None if message is None else handlers.get(message.type)
-    handled_by = (outcome.at or evidence.at) + _INBOX_PRECISION
-    is_early = any(worker.is_alive and worker.seen_at < handled_by for worker in workers)
-    subject = f"how long {handler} ran" if handler else "what ran, and for how long,"
-    detail = f"{subject} is {'not reported yet' if is_early else 'no longer known'}"
-    return replace(outcome, handler=handler, detail=detail)
+async def _lost(evidence: Evidence, name: str) -> ConsumerOutcome | None:
+    """Return the loss that a running process has recorded."""
+    if (row := evidence.outbox_row) is None or evidence.home(name) not in evidence.inboxes:
+        return None
+    found = await evidence.sources.optional(
+        "the lost messages", lambda store: store.lost_rows(name, after_seq=row.seq - 1, limit=1)
+    )
+    if all(lost.id != evidence.id for _, lost in found):
+        return None
+    text = "lost: it never arrived, and the broker no longer has it"
+    return ConsumerOutcome(consumer=name, state="no_record", text=text, is_lost=True)
 
 
 def _unrecorded(evidence: Evidence, name: str) -> ConsumerOutcome:

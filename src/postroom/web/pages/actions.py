@@ -14,6 +14,8 @@ from postroom._internal.tasks import wait_at_most
 from postroom.errors import InvalidOperation, PostroomError
 from postroom.operations import Operations, ReplayControl
 from postroom.operations.changes.model import Action, Applied
+from postroom.operations.changes.pause import read_pauses
+from postroom.operations.sources import Sources
 from postroom.store import consumer_of, periodic_task_of, route_title
 from postroom.web.context import Context
 from postroom.web.errors import PageError
@@ -36,7 +38,7 @@ class Wording:
     noun: str
     effect: str
     back: str
-    """The list that it starts from."""
+    """The list to return to, unless the browser remembers another."""
     deletes: bool = False
 
 
@@ -81,7 +83,7 @@ _WORDINGS: Mapping[str, Wording] = {
             "Discard",
             "Discarded",
             "pending message",
-            "Each is deleted and never takes effect. This cannot be undone.",
+            "Each is deleted, and later messages of its key run without it. This cannot be undone.",
             "search",
             deletes=True,
         ),
@@ -156,6 +158,7 @@ async def pause_or_resume(context: Context) -> Response:
     if (route := context.text("route")) is None:
         raise InvalidOperation("route is missing; a consumer's is inbox:NAME")
     target, result = await context.target(), None
+    sources = await Sources(target.postroom, target.consumers).open()
     if context.posted:
         operations = context.operations(target)
         result = await (operations.pause if context.page == "pause" else operations.resume)(
@@ -164,8 +167,15 @@ async def pause_or_resume(context: Context) -> Response:
             reason=context.form.get("reason", ""),
             consumers=target.consumers,
         )
-    is_task = periodic_task_of(route) is not None
-    return context.render("pause.html", subject=route_title(route), is_task=is_task, result=result)
+    pause = result.pause if result else (await read_pauses(sources)).get(route)
+    return context.render(
+        "pause.html",
+        subject=route_title(route),
+        is_task=periodic_task_of(route) is not None,
+        result=result,
+        pause=pause,
+        warnings=result.warnings if result else sources.notices,
+    )
 
 
 async def trigger(context: Context) -> Response:

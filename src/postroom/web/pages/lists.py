@@ -8,12 +8,13 @@ from starlette.responses import Response
 from postroom.errors import InvalidOperation, MessageNotFound, OperationError
 from postroom.message import State, made_at
 from postroom.operations import Search
+from postroom.operations.status.model import PENDING
 from postroom.store import POSITIONS_KEPT, AuditRecord
 from postroom.web.context import PAGE_SIZE, Context
 from postroom.web.errors import page_error
 from postroom.web.targets import Target
 
-_STATES = [str(one) for one in State]
+_STATES = {str(one): (one,) for one in State} | {"pending": PENDING}
 _INTERNAL_FILTERS = ("states", "after_seq", POSITIONS_KEPT)
 _PINS = ("settled_before", "due_before")
 """With ids, these only keep an action to the state that was previewed."""
@@ -40,6 +41,8 @@ async def search(context: Context) -> Response:
         )
     except OperationError as error:
         return _invalid(context, "search.html", error, states=_STATES)
+    if not found.entries and (trimmed := context.trimmed()):
+        return trimmed
     return context.render("search.html", found=found, states=_STATES)
 
 
@@ -58,7 +61,14 @@ async def dead(context: Context) -> Response:
         )
     except OperationError as error:
         return _invalid(context, "dead.html", error)
-    return context.render("dead.html", found=found, more=context.offset + PAGE_SIZE < found.total)
+    if not found.total and (trimmed := context.trimmed()):
+        return trimmed
+    return context.render(
+        "dead.html",
+        found=found,
+        more=context.offset + PAGE_SIZE < found.total,
+        has_other_outboxes=any(one.store is not target.postroom.store for one in target.consumers),
+    )
 
 
 async def held_or_scheduled(context: Context) -> Response:
@@ -70,6 +80,8 @@ async def held_or_scheduled(context: Context) -> Response:
         listing = await read(context.selection(), offset=context.offset, limit=PAGE_SIZE)
     except OperationError as error:
         return _invalid(context, template, error)
+    if not listing.items and (trimmed := context.trimmed()):
+        return trimmed
     return context.render(template, found=listing)
 
 
@@ -86,7 +98,7 @@ def _search(context: Context) -> Search:
     return Search(
         key=context.text("key"),
         type=context.text("type"),
-        states=() if state is None else (State(state),),
+        states=() if state is None else _STATES[state],
         route=context.text("route"),
         correlation_id=context.text("correlation"),
         since=context.time("since"),
@@ -106,6 +118,8 @@ async def _is_id(context: Context, target: Target, text: str) -> bool:
 
 def _invalid(context: Context, template: str, error: Exception, **values: object) -> Response:
     """Show the error below the filters, so that they can be corrected."""
+    if trimmed := context.trimmed():
+        return trimmed
     shown = page_error(error)
     return context.render(template, found=None, error=shown, status=shown.status, **values)
 

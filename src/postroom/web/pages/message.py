@@ -47,6 +47,8 @@ async def message(redact: Redact | None, context: Context) -> Response:
             message_id, *target.consumers, quick=context.text("complete") is None
         )
     except MessageNotFound as error:
+        if trimmed := context.trimmed():
+            return trimmed
         unread = not context.posted and any(
             isinstance(one, HasDeadLetters) and not can_browse(one)
             for one in target.postroom.brokers.values()

@@ -7,33 +7,27 @@ from functools import partial
 
 from starlette.responses import JSONResponse, Response
 
-from postroom._internal.redact import redacted
 from postroom.app import Postroom
-from postroom.checks.finding import Finding
 from postroom.errors import StoreError
 from postroom.message import State
 from postroom.operations import ConsumerStatus, RouteStatus, Status
 from postroom.operations.groups import consumer_of_group, queue_size
-from postroom.operations.notices import broker_title
+from postroom.operations.notices import Notice, broker_title
 from postroom.operations.status.history import History, sample_of
 from postroom.operations.status.model import Overview
-from postroom.operations.status.problems import StatusFinding
+from postroom.operations.status.problems import ProblemCode, StatusFinding
+from postroom.operations.status.totals import routes_of
 from postroom.store import consumer_of
 from postroom.web.charts import Chart, chart, round_count, round_seconds, time_axis
 from postroom.web.context import Context
+from postroom.web.reasons import Reason, reason_of, warning_of
 from postroom.web.rendering import HEADERS, number, seconds
 
 _STAGES = {"unsent": "Outbox", "queued": "Broker", "stored": "Inbox"}
 _RATES = {"sent": "Sent", "handled": "Handled", "failed": "Failed"}
 _COUNTED_PAGES = {"dead": "dead", "held": "blocked_keys", "scheduled": "scheduled"}
-
-
-@dataclass(frozen=True, slots=True)
-class Reason:
-    """A problem, and the page that shows its messages."""
-
-    text: str
-    url: str | None = None
+_NOT_READ = {"broker_not_listed", "inbox_not_found"}
+"""The notes about backlogs to which no health rule could be applied."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -64,17 +58,19 @@ async def overview(context: Context) -> Response:
         status = await history.read()
         charts = _charts(history, _unused_series(status))
     if isinstance(status, str):
-        return context.render(
-            "overview.html", health="unhealthy", reasons=[Reason(redacted(status))], charts=charts
-        )
+        reasons = [_outage(context, ProblemCode.DATABASE_DOWN, status)]
+        return context.render("overview.html", health="unhealthy", reasons=reasons, charts=charts)
+    sample, notices = sample_of(status), _notices(status)
     parts = status if isinstance(status, Status) else status.shared
     postroom = (await context.target()).postroom if isinstance(status, Status) else None
     return context.render(
         "overview.html",
         health=status.health,
         reasons=list(_reasons(context, status)),
-        warnings=list(_warnings(context, status)),
-        sample=sample_of(status),
+        warnings=[warning_of(context, one, name) for one, name in notices if one.level != "note"],
+        is_partial=not all(sample.complete.values())
+        or any(notice.code in _NOT_READ for notice, _ in notices),
+        sample=sample,
         figures=_figures_of(status),
         charts=charts,
         parts=parts,
@@ -94,11 +90,13 @@ async def doctor(context: Context) -> Response:
     """Show the findings of all checks that change nothing."""
     target = await context.target()
     report = await context.operations(target).checks(*target.consumers)
+    current = [one for one in (*report.health, *report.warnings) if isinstance(one, StatusFinding)]
     return context.render(
         "doctor.html",
         report=report,
+        warnings=[finding for finding in report.warnings if not isinstance(finding, StatusFinding)],
         findings=[finding for finding in report.findings if not isinstance(finding, StatusFinding)],
-        reasons=[_reason(context, finding) for finding in report.health],
+        reasons=[reason_of(context, finding) for finding in current],
     )
 
 
@@ -186,44 +184,25 @@ def _outbox_rows(status: Overview) -> Iterator[dict[str, object]]:
 
 def _reasons(context: Context, status: Status | Overview) -> Iterator[Reason]:
     if isinstance(status, Status):
-        yield from (_reason(context, finding) for finding in status.findings)
+        yield from (reason_of(context, finding) for finding in status.findings)
         return
-    yield from (Reason(redacted(problem)) for problem in status.discovery)
+    yield from (_outage(context, ProblemCode.DISCOVERY_FAILED, text) for text in status.discovery)
     yield from _reasons(context, status.shared)
     for name in _worst_first(status):
-        yield from (_reason(context, finding, name) for finding in status.findings_of(name))
+        yield from (reason_of(context, finding, name) for finding in status.findings_of(name))
 
 
-def _warnings(
-    context: Context, status: Status | Overview, outbox: str | None = None
-) -> Iterator[Reason]:
-    if isinstance(status, Overview):
-        yield from _warnings(context, status.shared)
-        for name, part in status.outboxes.items():
-            yield from () if isinstance(part, str) else _warnings(context, part, name)
-        return
-    for notice in status.warnings:
-        if notice.level == "warning":
-            yield _reason(context, Finding(about="", problem=notice.message), outbox)
+def _outage(context: Context, code: ProblemCode, problem: str) -> Reason:
+    return reason_of(context, StatusFinding(code=code, about="", problem=problem).with_next_step())
 
 
-def _reason(context: Context, finding: Finding, outbox: str | None = None) -> Reason:
-    """Replace the command that a finding suggests with a link, if a page shows the same."""
-    link, url = partial(context.url, route=finding.route, outbox=outbox or context.outbox), None
-    if finding.route and finding.quoted and finding.command[:1] != ("dead",):
-        url = link("search", state="waiting")
-    elif finding.command[:1] == ("cancel",) and not finding.quoted:
-        if outbox or context.outbox or context.targets.names is None:
-            url, finding = link("workers"), replace(finding, command=())
-    elif finding.store is None and finding.command[:1] == ("resume",):
-        if context.can_act and (outbox or context.outbox or context.targets.names is None):
-            url, finding = link("resume"), replace(finding, command=())
-    elif finding.store is None and finding.command[:2] == ("dead", "replay"):
-        url = link("held")
-    elif finding.store is None and finding.command[1:2] == ("list",):
-        url, finding = link(finding.command[0]), replace(finding, command=())
-    text = redacted(replace(finding, problem=context.problem_of(finding)).sentence(outbox))
-    return Reason(text if outbox is None else f"outbox {outbox}: {text}", url)
+def _notices(status: Status | Overview) -> list[tuple[Notice, str | None]]:
+    """Return the warnings and notes, each with the name of its outbox among many."""
+    if isinstance(status, Status):
+        return [(notice, None) for notice in status.warnings]
+    readable = {name: one for name, one in status.outboxes.items() if isinstance(one, Status)}
+    own = [(notice, name) for name, one in readable.items() for notice in one.warnings]
+    return [*_notices(status.shared), *own]
 
 
 def _figures_of(status: Status | Overview) -> Mapping[str, Figure]:
@@ -233,7 +212,7 @@ def _figures_of(status: Status | Overview) -> Mapping[str, Figure]:
     sample = sample_of(status)
     figures = {name: Figure(sample.counts[name], read) for name, read in sample.complete.items()}
     stages = [figures[stage] for stage in ("unsent", "queued", "stored")]
-    scheduled = sum(route.counts[State.SCHEDULED] for part in readable for route in part.routes)
+    scheduled = sum(one.counts[State.SCHEDULED] for part in readable for one in routes_of(part))
     scheduled += sum(inbox.counts[State.SCHEDULED] for part in readable for inbox in part.consumers)
     return figures | {
         "backlog": Figure(

@@ -5,6 +5,7 @@ from starlette.responses import Response
 from postroom.consumer.skip_advice import total_skips
 from postroom.errors import InvalidOperation
 from postroom.operations.changes.cancel import find_attempts
+from postroom.operations.changes.pause import read_pauses
 from postroom.operations.handlers import handler_summaries
 from postroom.operations.running import cancel_effects, read_workers, running_messages
 from postroom.operations.sources import Sources
@@ -25,6 +26,7 @@ async def workers(context: Context) -> Response:
     return context.render(
         "workers.html",
         skipped=skipped,
+        pauses=await read_pauses(sources),
         attempts=running_messages(processes),
         handlers=await handler_summaries(sources, records),
         workers=sorted(processes, key=lambda worker: (not worker.is_alive, worker.consumer)),

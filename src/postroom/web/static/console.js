@@ -146,6 +146,19 @@ function dropEmptyFields({ formData }) {
   for (const [name, value] of [...formData]) if (value === "") formData.delete(name);
 }
 
+// After an action, the way back leads to the list that this tab showed last, with its filters.
+
+const LAST_LIST = `postroom-list ${new URL(".", location).pathname}`;
+
+function rememberList() {
+  if (document.querySelector("nav [aria-current]")) sessionStorage.setItem(LAST_LIST, location.href);
+}
+
+function pointBack({ target }) {
+  const link = target.closest("[data-back]");
+  if (link) link.href = sessionStorage.getItem(LAST_LIST) ?? link.href;
+}
+
 addEventListener("DOMContentLoaded", () => {
   if (!byId("main")) return;
   // Reloading the result of a form, or going back to it, should not submit it again.
@@ -158,6 +171,8 @@ addEventListener("DOMContentLoaded", () => {
     target.setAttribute("aria-pressed", paused);
   });
   document.addEventListener("keydown", onKey);
+  document.addEventListener("click", pointBack);
+  addEventListener("pageshow", rememberList);
   all("[data-selection]").forEach(followSelection);
   all("form.filters").forEach((form) => form.addEventListener("formdata", dropEmptyFields));
   keepUpdated();
