@@ -16,9 +16,9 @@ on_linux = pytest.mark.skipif(sys.platform != "linux", reason="only Linux lists 
 COMMAND = [sys.executable, "-m", "postroom", "--app", "shop:app"]
 
 
-def application(url):
+def application(url, **options):
     app = Postroom.from_url(engine_url(url), broker="memory:")
-    app.consumer("tasks", broker=None, concurrency=1, poll=0.05, retry=ONCE)
+    app.consumer("tasks", broker=None, poll=0.05, retry=ONCE, **{"concurrency": 1, **options})
     return app
 
 

@@ -59,12 +59,12 @@ async def run_all(app, *, until_only=(State.DEAD, State.SCHEDULED)):
         return await app.store.find(Query(), limit=100)
 
 
-def async_application(store_url):
+def async_application(store_url, **options):
     url = engine_url(store_url)
     for sync_client, async_client in ASYNC_CLIENTS.items():
         url = url.replace(sync_client, async_client)
     app = Postroom.from_url(url, broker="memory:")
-    app.consumer("tasks", broker=None, poll=0.05, retry=ONCE)
+    app.consumer("tasks", broker=None, poll=0.05, retry=ONCE, **options)
     return app
 
 

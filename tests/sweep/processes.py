@@ -117,7 +117,7 @@ class Processes:
                     Context().run(self._world.start, self.restart(number, 1.1))
             return True
 
-        def stop_threads(scope, _seconds):
+        def stop_threads(scope, *_):
             if scope in self.threads:
                 self.threads.pop(scope).cancel()
 

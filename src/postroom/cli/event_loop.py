@@ -39,7 +39,11 @@ def loop_factory(choice: Loop) -> LoopFactory | None:
 
 
 def _application_has_chosen() -> bool:
-    """Whether the application has set a loop policy, or uses a library that patches asyncio."""
+    """Whether the application has set a loop policy, or uses a library that patches asyncio.
+
+    Those libraries cannot patch uvloop, and fail only once handlers run. A wrong guess here costs
+    only speed, whereas an option would be missed, and asyncio as the default would slow everyone.
+    """
     if not {"nest_asyncio", "nest_asyncio2", "gevent", "eventlet"}.isdisjoint(sys.modules):
         return True
     with warnings.catch_warnings(action="ignore"):  # policies are deprecated since Python 3.14

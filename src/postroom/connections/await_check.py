@@ -10,7 +10,7 @@ import sys
 import threading
 from collections.abc import Callable, Coroutine, Iterable
 from contextlib import suppress
-from contextvars import Context, ContextVar, Token
+from contextvars import ContextVar, Token
 from functools import lru_cache, update_wrapper
 from types import FunctionType, MethodType
 from typing import Any, NamedTuple, Self, cast
@@ -218,11 +218,6 @@ def is_in_handler() -> bool:
     """Return False in `begin` and its listeners, which set up each transaction anew."""
     run = current_check()
     return run is not None and not isinstance(run, HookAwaitCheck)
-
-
-def check_of_context(context: Context) -> AwaitCheck | None:
-    """Return `current_check` for a thread that runs in this context."""
-    return context.get(_current)
 
 
 def _in_greenlet() -> bool:

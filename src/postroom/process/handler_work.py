@@ -1,79 +1,69 @@
-"""Record the threads that work for a handler, and the child processes that they start."""
+"""Record the threads that work for a handler, and the programs that they start.
 
-import os
-import signal
-import sys
+A program belongs to a handler if a `WorkingThread` or asyncio has started it for that handler. Any
+other program is *untracked*: one from `subprocess.Popen` in a coroutine, or from a thread that the
+handler has started itself. Its owner is unknown, and other calls may use it.
+"""
+
 import threading
-from collections.abc import Callable, Iterable
-from contextlib import suppress
-from pathlib import Path
-from typing import NamedTuple
-from weakref import WeakKeyDictionary
+from collections.abc import Iterable
+from typing import TYPE_CHECKING
+from weakref import WeakKeyDictionary, WeakSet
+
+from postroom.process import programs
+
+if TYPE_CHECKING:
+    from psutil import Process
 
 _local = threading.local()
-_STATE, _START_TIME = 0, 19
-"""Their indexes among the fields of /proc/PID/stat that follow the command."""
-
-
-class Starter(NamedTuple):
-    """Where a program was started."""
-
-    thread: int | None
-    """None if it may work for another handler later."""
-    task: Callable[[], object] | None
-    """A weak reference, because a task's context leads back to its handler."""
+_handler_threads = WeakSet[threading.Thread]()
+"""The threads that have worked for any handler."""
+_tracked: set[int] = set()
+"""The `children` of all handlers, also of finished ones."""
 
 
 class HandlerWork:
     """What runs on behalf of one handler."""
 
-    __slots__ = ("_descendants", "_started", "children", "must_stop", "threads")
+    __slots__ = ("_descendants", "children", "may_start_more", "must_stop", "threads", "untracked")
 
     def __init__(self) -> None:
         self.threads: set[WorkingThread] = set()
         self.children: set[int] = set()
         """Process ids; `WorkingThread.children` has those of a thread that is still working."""
-        self._descendants: frozenset[tuple[int, int]] = frozenset()
-        """Process ids with their start times, which tell a reused id apart."""
-        self._started: dict[int, Starter] = {}
-        """By process id: what the handler's context has started outside its `threads`."""
+        self._descendants: frozenset[Process] = frozenset()
+        self.untracked: frozenset[Process] = frozenset()
+        """The untracked programs that a stopped handler may have started."""
+        self.may_start_more = False
+        """Whether those were just killed; a thread pool then starts the program of its next job."""
         self.must_stop = False
-
-    def note_start(self, pid: int, starter: Starter) -> None:
-        """Remember where a program was started, and forget those that have exited."""
-        if any(thread.ident == starter.thread for thread in self.threads.copy()):
-            return
-        for earlier in self._started.copy():
-            if not _is_running_child(earlier):
-                self._started.pop(earlier, None)
-        self._started[pid] = starter
-
-    def untracked_children(self) -> dict[int, Starter]:
-        """Return the running programs that `note_start` was given."""
-        started = self._started.copy()
-        return {pid: started[pid] for pid in started if _is_running_child(pid)}
 
     def add_descendants(self, pids: Iterable[int]) -> None:
         """Remember the descendants, which cannot be found once their parent has been killed."""
-        for pid in pids:
-            with suppress(OSError):  # it has ended
-                threads = Path(f"/proc/{pid}/task").iterdir()
-                children = {child for thread in threads for child in _children(thread)}
-                for child in children:
-                    if started := start_time(child):
-                        self._descendants |= {(child, started)}
-                self.add_descendants(children)
+        self._descendants |= programs.with_descendants(pids)
 
     def add_children(self, pids: set[int]) -> None:
         """Also forget those that have exited, because their ids may be reused."""
-        self.children -= {pid for pid in self.children.copy() if not _is_running_child(pid)}
-        self.children |= pids
+        for known in (self.children, _tracked) if pids else ():
+            known.difference_update([p for p in known.copy() if not programs.is_running_child(p)])
+            known.update(pids)
 
     def running_children(self) -> set[int]:
         """Return the handler's processes that have not exited."""
         of_threads = [thread.children() for thread in self.threads.copy()]
-        children = set(filter(_is_running_child, self.children.union(*of_threads)))
-        return children | {pid for pid, started in self._descendants if start_time(pid) == started}
+        children = set(filter(programs.is_running_child, self.children.union(*of_threads)))
+        return children | programs.running(self._descendants)
+
+    def add_untracked(self, since: float) -> None:
+        """Remember the untracked programs that began after this `time.monotonic()`."""
+        if started := programs.started_since(since) - _tracked:
+            for thread in filter(_handler_threads.__contains__, threading.enumerate()):
+                started -= programs.of_thread(thread.native_id)
+            self.untracked |= programs.with_descendants(programs.without_pools(started))
+
+    def running_untracked(self) -> set[int]:
+        """Return the ids of the `untracked` programs that have not exited."""
+        return programs.running(self.untracked)
 
 
 _by_handler = WeakKeyDictionary[object, HandlerWork]()
@@ -95,7 +85,8 @@ class WorkingThread:
         self.is_helper = is_helper
         self.ident = threading.get_ident()
         self._native_id = threading.get_native_id()
-        self._earlier = children_of_thread(self._native_id)
+        self._earlier = programs.of_thread(self._native_id)
+        _handler_threads.add(threading.current_thread())
 
     def __enter__(self) -> None:
         """Add the thread to the handler's."""
@@ -117,67 +108,10 @@ class WorkingThread:
 
     def children(self) -> set[int]:
         """Return the processes that the thread has started in the block."""
-        return children_of_thread(self._native_id) - self._earlier
+        return programs.of_thread(self._native_id) - self._earlier
 
 
 def current_helper() -> WorkingThread | None:
     """Return the block in which the calling thread runs a function for an async handler."""
     helper: WorkingThread | None = getattr(_local, "helper", None)
     return None if helper is None or helper.done() else helper
-
-
-def children_of_thread(native_id: int | None) -> set[int]:
-    """Only Linux lists them. The main thread has none of its own: all greenlets share it."""
-    if sys.platform == "linux" and native_id != os.getpid():
-        try:
-            os.waitid(os.P_ALL, 0, os.WEXITED | os.WNOHANG | os.WNOWAIT)
-            return _children(f"/proc/self/task/{native_id}")
-        except OSError:  # usually the process has no child, which `waitid` tells faster
-            pass
-    return set()
-
-
-def _is_running_child(pid: int) -> bool:
-    """Return whether it is a child of this process that has not exited; False except on Linux."""
-    if sys.platform == "linux":
-        with suppress(OSError):
-            return os.waitid(os.P_PID, pid, os.WEXITED | os.WNOHANG | os.WNOWAIT) is None
-    return False
-
-
-def start_time(pid: int) -> int:
-    """Return the clock ticks from the boot to the start of a process; 0 if it has exited."""
-    try:
-        fields = Path(f"/proc/{pid}/stat").read_bytes().rpartition(b")")[2].split()
-    except OSError:
-        return 0
-    return 0 if fields[_STATE] == b"Z" else int(fields[_START_TIME])
-
-
-def is_of_multiprocessing(pid: int) -> bool:
-    """Return whether the child is a worker, fork server or resource tracker of that package."""
-    multiprocessing = sys.modules.get("multiprocessing")
-    if multiprocessing and any(child.pid == pid for child in multiprocessing.active_children()):
-        return True
-    with suppress(OSError):  # it has ended
-        return b"from multiprocessing." in Path(f"/proc/{pid}/cmdline").read_bytes()
-    return False
-
-
-def kill_with_descendants(pids: Iterable[int]) -> None:
-    """Kill the processes and all that they have started."""
-    if sys.platform != "linux":
-        return
-    for pid in pids:
-        with suppress(OSError):  # it has ended
-            os.kill(pid, signal.SIGSTOP)  # or it could start another meanwhile
-            try:
-                for thread in Path(f"/proc/{pid}/task").iterdir():
-                    kill_with_descendants(_children(thread))
-            finally:
-                os.kill(pid, signal.SIGKILL)
-
-
-def _children(thread: str | Path) -> set[int]:
-    with open(f"{thread}/children", "rb", buffering=0) as file:  # noqa: PTH123 - faster
-        return set(map(int, file.read().split()))

@@ -61,6 +61,7 @@ class _State:
     is_urgent: bool = False
     is_signalled: bool = False
     is_armed: bool = False
+    kill_children: Callable[[], None] | None = None
     is_blocked: Callable[[], bool] | None = None
     silent_seconds: int = 0
     """Counted, because the time also passes while the whole process is suspended."""
@@ -191,7 +192,7 @@ def arm_exit(reason: str, patience: float, kill_children: Callable[[], None]) ->
     owner = state.owner
     if owner is None or state.is_armed:
         return
-    state.is_armed = True
+    state.is_armed, state.kill_children = True, kill_children
 
     def watch() -> None:
         while state.silent_seconds < _FROZEN:
@@ -199,8 +200,6 @@ def arm_exit(reason: str, patience: float, kill_children: Callable[[], None]) ->
             state.silent_seconds += 1
         if owner.announce is not None:
             owner.announce(_EXIT_TIMEOUT)
-        with suppress(Exception):
-            kill_children()
         _exit(EXIT_CODE, f"postroom: replacing this process, which has frozen: {reason}\n")
 
     threading.Thread(target=watch, name="postroom-exit", daemon=True).start()
@@ -220,9 +219,9 @@ def postpone_armed_exit() -> None:
     _state.silent_seconds = 0
 
 
-def exit_if_blocked(is_blocked: Callable[[], bool]) -> None:
+def exit_if_blocked(is_blocked: Callable[[], bool], kill_children: Callable[[], None]) -> None:
     """Bound the exit of a process that has stopped: a pool's shutdown waits for its jobs."""
-    _state.is_blocked = is_blocked
+    _state.is_blocked, _state.kill_children = is_blocked, kill_children
     _exit_after(SHUTDOWN, 0 if _state.reason is None else EXIT_CODE, is_blocked)
 
 
@@ -253,11 +252,21 @@ def _exit_after(
 
 
 def _exit(code: int, last_line: str = "") -> None:
-    # In another thread, because a stream may be locked or full; `threading` has locks too.
+    # In other threads, because a stream may be locked or full; `threading` has locks too.
     with suppress(RuntimeError):  # Python starts no thread during its shutdown
         _thread.start_new_thread(_flush, (last_line,))
+        if _state.kill_children is not None:
+            _thread.start_new_thread(_keep_killing, (_state.kill_children,))
         time.sleep(_FLUSH_TIMEOUT)
     os._exit(code)
+
+
+def _keep_killing(kill_children: Callable[[], None]) -> None:
+    """Repeat it until the exit, because a handler's own thread may start another program."""
+    while True:
+        with suppress(Exception):
+            kill_children()
+        time.sleep(0.05)
 
 
 def _flush(last_line: str) -> None:

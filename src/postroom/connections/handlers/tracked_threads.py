@@ -2,51 +2,22 @@
 
 import asyncio
 import sys
-import threading
-import traceback
-import weakref
 from collections.abc import Awaitable, Callable
 from concurrent.futures import Future, ThreadPoolExecutor
 from contextlib import suppress
-from contextvars import Context, copy_context
+from contextvars import copy_context
 from functools import cache, partial, wraps
-from subprocess import Popen
 from types import NoneType
 from typing import Any
 
 from postroom.connections.await_check import (
     AwaitCheck,
-    check_of_context,
     current_check,
-    running_task_or_thread,
 )
-from postroom.process.handler_work import HandlerWork, Starter, WorkingThread, work_of
+from postroom.process.handler_work import HandlerWork, WorkingThread, work_of
 
-_ANYIO_THREAD = "AnyIO worker thread"
 _SESSION_VARIABLES = ("postroom_own_sessions", "postroom_used_sessions")
 """The context variables of `connections/sqlalchemy/`, whose modules need SQLAlchemy."""
-
-
-def threads_working_for(check: AwaitCheck) -> set[int]:
-    """Return the ids of the threads that are running a function of this handler."""
-    return {thread.ident for thread in work_of(check).threads.copy()} | anyio_threads(check)
-
-
-def anyio_threads(check: AwaitCheck) -> set[int]:
-    """Return the handler's threads in AnyIO's pool, which has no hook; none if AnyIO changes."""
-    threads: set[int] = set()
-    for thread in threading.enumerate():
-        if thread.name != _ANYIO_THREAD or thread.ident is None:
-            continue
-        innermost = sys._current_frames().get(thread.ident)  # noqa: SLF001 - documented
-        if innermost is None:
-            continue
-        for frame, _ in traceback.walk_stack(innermost):
-            if frame.f_globals.get("__name__") == type(thread).__module__:
-                context = frame.f_locals.get("context")
-                if isinstance(context, Context) and check_of_context(context) is check:
-                    threads.add(thread.ident)
-    return threads
 
 
 def track_running_loop() -> None:
@@ -57,27 +28,27 @@ def track_running_loop() -> None:
             loop.run_in_executor = _RunInExecutor(loop.run_in_executor)
             loop.subprocess_exec = partial(_start_program, loop.subprocess_exec)
             loop.subprocess_shell = partial(_start_program, loop.subprocess_shell)
+    if (anyio := sys.modules.get("anyio")) is not None:
+        _track_anyio(anyio.to_thread)
 
 
 @cache  # once in a process
-def track_popen() -> None:
-    """Wrap `Popen`, because the children of an event loop's thread belong to many handlers."""
-    if sys.platform != "linux":
-        return
-    popen_class: Any = Popen
-    start = popen_class.__init__
+def _track_anyio(to_thread: Any) -> None:
+    """Wrap the function behind Starlette's `run_in_threadpool`, whose pool is not the loop's."""
+    run_sync = to_thread.run_sync
 
-    @wraps(start)
-    def start_and_note(program: Any, /, *args: Any, **kwargs: Any) -> None:
-        start(program, *args, **kwargs)
-        if (check := current_check()) is not None:
-            caller = running_task_or_thread()
-            task = None if isinstance(caller, int) else weakref.ref(caller)
-            is_shared = threading.current_thread().name == _ANYIO_THREAD
-            thread = None if is_shared else threading.get_ident()
-            work_of(check).note_start(program.pid, Starter(thread, task))
+    @wraps(run_sync)
+    async def run_tracked(func: Callable[..., Any], *args: Any, **options: Any) -> Any:
+        check = current_check()
+        tracked = func if check is None else partial(_work_for, check, func)
+        return await run_sync(tracked, *args, **options)
 
-    popen_class.__init__ = start_and_note
+    to_thread.run_sync = run_tracked
+
+
+def _work_for[T](check: AwaitCheck, function: Callable[..., T], *args: Any) -> T:
+    with WorkingThread(work_of(check), is_helper=True):
+        return function(*args)
 
 
 def bypass_blocked_threads(check: AwaitCheck) -> None:
@@ -116,10 +87,7 @@ class _RunInExecutor:
         if check is None or type(executor) not in (NoneType, ThreadPoolExecutor, TrackingExecutor):
             return self._original(self._spare if executor is None else executor, func, *args)
 
-        def tracked() -> T:
-            with WorkingThread(work_of(check), is_helper=True):
-                return func(*args)
-
+        tracked = partial(_work_for, check, func, *args)
         if executor is not None:
             return self._original(executor, tracked)
         result = Future[T]()

@@ -1,20 +1,9 @@
-"""See where a handler's threads are, interrupt them, and kill its child processes.
-
-These programs are killed, besides those of the handler's own threads and of asyncio:
-
-- One from `run_in_threadpool`, if that function is still running, or has returned the program to a
-  local variable.
-- One from `subprocess.Popen` directly in a coroutine, or under `async_to_sync` or `asyncio.run`, if
-  a local variable of the handler holds it, also in a list, and no global variable does. Only a
-  cancellation or a time limit kills it.
-- One in the handler's own `ThreadPoolExecutor`, if the handler waits at the end of the pool's
-  `with` block. The program's thread is interrupted, and the pool's queue is dropped.
+"""See where a handler's threads are, interrupt them, and kill its programs.
 
 A program whose parent had already exited, as after `&` in a shell, continues. A process of
 `multiprocessing` or `ProcessPoolExecutor` continues until the worker ends.
 """
 
-import os
 import re
 import threading
 from collections.abc import Iterable
@@ -22,17 +11,10 @@ from contextlib import suppress
 from pathlib import Path
 
 from postroom.connections.handlers.interrupts import cancel_django_statements
-from postroom.connections.handlers.tracked_threads import anyio_threads, threads_working_for
-from postroom.consumer.attempts.untracked_programs import held_programs, programs_of_own_pools
 from postroom.consumer.scope import ContextScope
+from postroom.process import programs
 from postroom.process.frames import coroutine_frames, module_of, thread_frames
-from postroom.process.handler_work import (
-    children_of_thread,
-    is_of_multiprocessing,
-    kill_with_descendants,
-    start_time,
-    work_of,
-)
+from postroom.process.handler_work import work_of
 
 _FRAMES = 3
 _PLUMBING = re.compile(r"(postroom|asyncio|concurrent|contextlib|threading)\b")
@@ -44,7 +26,7 @@ class HandlerEnded(BaseException):
 
 def threads_of(scope: ContextScope) -> set[int]:
     """Return the ids of the threads that are running the handler, or working for it."""
-    threads = threads_working_for(scope.await_check)
+    threads = {thread.ident for thread in work_of(scope.await_check).threads.copy()}
     is_rolling_back = scope.ended and not scope.is_committing
     return threads - {scope.runner} if is_rolling_back else threads
 
@@ -63,27 +45,22 @@ def location(scope: ContextScope) -> str:
     )
 
 
-def stop_threads(scope: ContextScope, seconds: float) -> None:
-    """Make the handler's threads raise at their next step in Python, and end what they wait for.
+def stop_threads(scope: ContextScope) -> None:
+    """Make the handler's threads raise at their next step in Python, and kill its programs.
 
     That can leave any lock held, so arm the exit of the process first.
-    The handler has run for `seconds`.
     """
-    _add_children_in_anyio(scope, seconds)
-    threads = threads_of(scope)
-    waiting = held_programs(scope, threads).values()
-    programs = programs_of(scope)  # a `finally` block may start others
-    stop_own_pools(scope)
-    _interrupt_and_kill({*threads, *waiting}, programs)
+    _interrupt_and_kill({*threads_of(scope)}, programs_of(scope))
 
 
-def stop_own_pools(scope: ContextScope) -> None:
-    """Kill the programs of the handler's own thread pools; arm the exit of the process first."""
-    programs = programs_of_own_pools(threads_of(scope))
-    _interrupt_and_kill(set(programs.values()), programs)
+def stop_untracked(pids: set[int]) -> None:
+    """Like `stop_threads`, for untracked programs and the threads that have started them."""
+    threads = threading.enumerate()
+    starters = {thread.ident for thread in threads if pids & programs.of_thread(thread.native_id)}
+    _interrupt_and_kill(starters, pids)
 
 
-def _interrupt_and_kill(threads: set[int | None], programs: Iterable[int]) -> None:
+def _interrupt_and_kill(threads: set[int | None], pids: Iterable[int]) -> None:
     with suppress(ImportError, AttributeError):  # only CPython has it
         import ctypes  # noqa: PLC0415 - rarely needed
 
@@ -92,29 +69,9 @@ def _interrupt_and_kill(threads: set[int | None], programs: Iterable[int]) -> No
             ctypes.pythonapi.PyThreadState_SetAsyncExc(ctypes.c_ulong(thread), error)
             cancel_django_statements(thread)
     # Only now, or a thread would take the kill for the end of its program, and continue.
-    kill_with_descendants(programs)
+    programs.kill(pids)
 
 
-def programs_of(scope: ContextScope) -> list[int]:
+def programs_of(scope: ContextScope) -> set[int]:
     """Return the handler's children, except those of `multiprocessing`, which others may use."""
-    work = work_of(scope.await_check)
-    # Remembered, because a cancelled coroutine loses its variables.
-    work.add_children(set(held_programs(scope, threads_of(scope))))
-    return [pid for pid in work.running_children() if not is_of_multiprocessing(pid)]
-
-
-def _add_children_in_anyio(scope: ContextScope, seconds: float) -> None:
-    """Only their age tells them from the children of the thread's earlier functions."""
-    work = work_of(scope.await_check)
-    in_anyio = anyio_threads(scope.await_check)
-    for thread in threading.enumerate():
-        if thread.ident in in_anyio:
-            children = children_of_thread(thread.native_id)
-            with suppress(OSError):  # a sandbox may hide /proc/uptime
-                work.add_children({pid for pid in children if _age(pid) <= seconds})
-
-
-def _age(pid: int) -> float:
-    """Return the seconds since the process started, rounded down."""
-    started = (start_time(pid) + 1) / os.sysconf("SC_CLK_TCK")
-    return float(Path("/proc/uptime").read_text().split()[0]) - started
+    return programs.without_pools(work_of(scope.await_check).running_children())

@@ -25,6 +25,7 @@ from postroom.consumer.attempts.turns import process_turns
 from postroom.consumer.derived import stalled_after
 from postroom.consumer.options import ConsumerOptions
 from postroom.policies.long_attempts import LONG, RunningHandler
+from postroom.process.handler_work import work_of
 from postroom.process.replacement import has_standby, owns_process
 
 PATIENCE = 900.0
@@ -167,11 +168,15 @@ class RunningAttempts:
 
     def process_has_long_attempts(self, since: float) -> bool:
         """Also count an attempt that began soon after the hang at `since`: it may become long."""
-        return any(
-            running.long() or any(attempt.started < since + LONG for attempt in running.attempts)
-            for running in _in_process
-            if running.turns is self.turns
-        )
+        before = max(since + LONG, time.monotonic() - self.long_after)
+        long = (attempt for attempt in self.of_process() if attempt.started < before)
+        # One with untracked programs waits for the replacement.
+        return any(not (one.scope and work_of(one.scope.await_check).untracked) for one in long)
+
+    def of_process(self) -> list[Attempt]:
+        """Return the attempts of all consumers in this process."""
+        consumers = (running for running in _in_process if running.turns is self.turns)
+        return [attempt for running in consumers for attempt in running.attempts]
 
 
 def should_postpone_replacement(since: float) -> bool:

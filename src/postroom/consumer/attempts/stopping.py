@@ -7,6 +7,10 @@ Invariant: such a handler ends. There are three steps:
 3. Replace the process, when its other handlers have finished. Only this step is certain to work,
    and the second can leave any lock held, so it is armed first.
 
+An untracked program may be another handler's, so the second step spares it. If one that began
+during the attempt still runs by then, the key waits, and the process is replaced. The program is
+killed once no other handler runs. Inside another program, such as a web server, it is never killed.
+
 The commit and its hooks count towards the time limit. The first step leaves a commit alone, so one
 that ends before the second step succeeds. After the second, the inbox row tells whether it did.
 """
@@ -17,6 +21,7 @@ import time
 from collections.abc import Mapping
 from threading import Thread
 
+from postroom._internal.logs import warn_once
 from postroom._internal.printable import printable
 from postroom.connections.await_check import is_sqlalchemy
 from postroom.connections.handlers.interrupts import (
@@ -25,15 +30,14 @@ from postroom.connections.handlers.interrupts import (
 )
 from postroom.connections.handlers.tracked_threads import (
     bypass_blocked_threads,
-    track_popen,
     track_running_loop,
 )
 from postroom.consumer.attempts.deduplication import is_cancelled
 from postroom.consumer.attempts.handler_threads import (
     location,
     programs_of,
-    stop_own_pools,
     stop_threads,
+    stop_untracked,
     threads_of,
 )
 from postroom.consumer.attempts.request import Attempt
@@ -44,20 +48,25 @@ from postroom.consumer.options import ConsumerOptions
 from postroom.consumer.result import Result
 from postroom.consumer.scope import ContextScope
 from postroom.errors import HandlerTimeout
-from postroom.process import watchdog
-from postroom.process.handler_work import kill_with_descendants, work_of
+from postroom.process import programs, watchdog
+from postroom.process.handler_work import HandlerWork, work_of
 from postroom.process.replacement import (
     arm_exit,
     ends_by_itself,
     exit_if_blocked,
     has_standby,
     owns_process,
+    replacement_reason,
     request_replacement,
 )
 from postroom.store.workers import fingerprint
 
 _RETURN_WITHIN = 3.0
 """Seconds that a handler has to end after it was told, and again after it was interrupted."""
+_UNTRACKED_WAIT = 300.0
+"""Seconds for which a key waits for an untracked program that cannot be killed."""
+_UNTRACKED = "its key waits for a program that began during its attempt, and has no known owner"
+_UNTRACKED_FIX = "start it with asyncio's subprocess functions, or kill it in a `finally` block"
 _stopped: list[HandlerStopper] = []
 """Those whose consumer has stopped before its handlers, in a worker process."""
 
@@ -100,6 +109,9 @@ class HandlerStopper:
         deadline = time.monotonic() + 2 * _RETURN_WITHIN + self._running.tick
         while programs_of(attempt.scope) and time.monotonic() < deadline:  # noqa: ASYNC110
             await asyncio.sleep(0.05)
+        work = work_of(attempt.scope.await_check)
+        while work.may_start_more or work.running_untracked():  # noqa: ASYNC110
+            await asyncio.sleep(0.05)
 
     def has_running_call(self) -> bool:
         """Return whether a handler without a transaction runs, or a thread that one has left."""
@@ -118,7 +130,6 @@ class HandlerStopper:
     async def enforce_limits(self) -> None:
         """End the handlers that must end, until cancelled."""
         interval = min([self._running.tick, *(max(limit / 4, 0.01) for limit in self.limits)])
-        track_popen()
         if any(map(is_async, self._options.handlers)):
             track_running_loop()
         try:
@@ -140,24 +151,29 @@ class HandlerStopper:
         """End what the stopped consumer has left running; it would run beside its repeat."""
         attempts = self._forced
         if any(map(_is_in_handler, attempts)):
-            exit_if_blocked(lambda: process_exits or any(map(_is_in_handler, attempts)))
+            exit_if_blocked(
+                lambda: process_exits or any(map(_is_in_handler, attempts)), self._kill_children
+            )
         for attempt, told_at in attempts.items():
             if attempt.scope is None:
                 continue
             if attempt.is_abandoned:
                 cleanup_ends = told_at + 2 * _RETURN_WITHIN + self._running.tick
-                while _is_in_handler(attempt) and time.monotonic() < cleanup_ends:
-                    stop_own_pools(attempt.scope)
+                while _is_in_handler(attempt) and time.monotonic() < cleanup_ends:  # noqa: ASYNC110
                     await asyncio.sleep(0.05)
             else:
-                stop_threads(attempt.scope, time.monotonic() - attempt.started)
-        self._kill_children()
+                stop_threads(attempt.scope)
+        self._kill_children(untracked=process_exits or replacement_reason() is not None)
 
-    def _kill_children(self) -> None:
+    def _kill_children(self, *, untracked: bool = True) -> None:
         """Call it in any thread, when the process exits and so needs no pool any more."""
         for attempt in self._forced.copy():
             if attempt.scope is not None:
-                kill_with_descendants(work_of(attempt.scope.await_check).running_children())
+                work = work_of(attempt.scope.await_check)
+                if untracked:
+                    work.add_untracked(attempt.started)
+                    stop_untracked(work.running_untracked())
+                programs.kill(work.running_children())
 
     def _check(self, last_check: float) -> None:
         for attempt in self._running.attempts if self.limits else ():
@@ -196,7 +212,9 @@ class HandlerStopper:
     def _force(self, attempt: Attempt, error: HandlerTimeout) -> None:
         if (scope := attempt.scope) is not None:
             # Before the handler learns of it: a `finally` block that kills a shell orphans these.
-            work_of(scope.await_check).add_descendants(programs_of(scope))
+            work = work_of(scope.await_check)
+            work.add_descendants(programs_of(scope))
+            work.add_untracked(attempt.started)
         attempt.forced = error
         place = "" if scope is None else location(scope)
         if place:  # the interruption destroys the evidence
@@ -222,15 +240,34 @@ class HandlerStopper:
         if time.monotonic() - self._forced[attempt] < _RETURN_WITHIN:
             return
         if not is_running:
-            kill_with_descendants(programs_of(scope))
+            programs.kill(programs_of(scope))
         elif not attempt.is_abandoned:
             self._interrupt(attempt, scope)
         else:
             self._release(attempt, scope)
+        if attempt.forced is not None and not isinstance(attempt.outcome, Result):
+            self._end_untracked(attempt, work_of(scope.await_check))
+
+    def _end_untracked(self, attempt: Attempt, work: HandlerWork) -> None:
+        if owns_process():
+            work.add_untracked(attempt.started)  # a thread of the handler may start the next one
+        if not (pids := work.running_untracked()):
+            work.may_start_more = False
+            return
+        warn_once("a stopped handler", _UNTRACKED, _UNTRACKED_FIX)
+        reason = f"{self._describe(attempt)} was stopped, and may have left the process {min(pids)}"
+        if owns_process():
+            self._begin_replacement(reason)
+            attempts = self._running.of_process()
+            if not any(_is_in_handler(one) and not one.is_abandoned for one in attempts):
+                work.may_start_more = True
+                stop_untracked(pids)
+        elif time.monotonic() - self._forced[attempt] > _UNTRACKED_WAIT:
+            work.untracked = frozenset()  # frees the key
+            request_replacement(reason)
 
     def _release(self, attempt: Attempt, scope: ContextScope) -> None:
-        """End what an interrupted handler still waits for, and the transactions that it holds."""
-        stop_own_pools(scope)  # the exception may have led it to the end of a `with` block
+        """End the transactions that an interrupted handler holds."""
         if _is_call(attempt):  # its threads have had time to roll back
             for thread in threads_of(scope):
                 Thread(target=roll_back_own_transactions, args=(thread,), daemon=True).start()
@@ -239,17 +276,19 @@ class HandlerStopper:
 
     def _interrupt(self, attempt: Attempt, scope: ContextScope) -> None:
         problem = attempt.forced or self._limit_error(attempt)
-        reason = f"{self._describe(attempt)} does not end ({problem})"
-        self._replacement = self._replacement or (reason, time.monotonic())
-        # A neighbour without a time limit may wait for ever for a lock of this handler.
-        seconds_left = (handler.seconds_left for handler in watchdog.running_handlers())
-        patience = max([PATIENCE, *filter(math.isfinite, seconds_left)])
-        arm_exit(reason, patience, self._kill_children)
+        self._begin_replacement(f"{self._describe(attempt)} does not end ({problem})")
         attempt.is_abandoned = True
         if scope.has_returned and scope.block is not None:
             scope.block.abandon_commit(problem)
         bypass_blocked_threads(scope.await_check)
-        stop_threads(scope, time.monotonic() - attempt.started)
+        stop_threads(scope)
+
+    def _begin_replacement(self, reason: str) -> None:
+        self._replacement = self._replacement or (reason, time.monotonic())
+        # A neighbour without a time limit may wait for ever for a lock of the stopped handler.
+        seconds_left = (handler.seconds_left for handler in watchdog.running_handlers())
+        patience = max([PATIENCE, *filter(math.isfinite, seconds_left)])
+        arm_exit(reason, patience, self._kill_children)
 
     def _describe(self, attempt: Attempt) -> str:
         name = self._options.handlers.name_of(attempt.message)
@@ -291,4 +330,5 @@ def _has_children(attempt: Attempt) -> bool:
     has_succeeded = isinstance(attempt.outcome, Result)
     if scope is None or has_succeeded or (scope.has_returned and attempt.forced is None):
         return False
-    return bool(work_of(scope.await_check).running_children())
+    work = work_of(scope.await_check)
+    return bool(work.running_children() or work.running_untracked())

@@ -19,7 +19,7 @@ from django.utils import timezone
 from postroom import Backoff, Message, RetryPolicy, chain_headers
 from postroom.connections.await_check import AwaitCheck
 from postroom.connections.django.scope import call_sessions
-from postroom.connections.handlers.tracked_threads import threads_working_for, track_running_loop
+from postroom.connections.handlers.tracked_threads import track_running_loop
 from postroom.errors import InvalidMessage, NoTransaction, UnknownType
 from postroom.integrations.django import get_postroom
 from postroom.integrations.django.celery import OutboxTask
@@ -28,6 +28,7 @@ from postroom.integrations.django.tasks import signals
 from postroom.integrations.django.testing import deliver, outbox_messages
 from postroom.message.chain import caused_by
 from postroom.message.derived_ids import DerivedIds
+from postroom.process.handler_work import work_of
 from shop import jobs
 from shop.models import Invoice
 
@@ -263,7 +264,7 @@ class Running(TransactionTestCase):
             track_running_loop()
             async with call_sessions(awaited=True):
                 with AwaitCheck() as check:
-                    return await sync_to_async(threads_working_for)(check)
+                    return await sync_to_async(work_of(check).threads.copy)()
 
         assert len(asyncio.run(call())) == 1
 
