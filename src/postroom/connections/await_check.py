@@ -150,7 +150,7 @@ class AwaitCheck:
         self.require_started(calls)
         for index, (call, error, task) in enumerate(self.failures):
             # asyncio has no public way to tell that nobody has read a task's exception.
-            if task is not None and getattr(task, "_log_traceback", False):
+            if task is not None and cast("Any", task)._log_traceback:  # noqa: SLF001
                 task.result()
             if index >= failed_before_return and started_on_target(call):
                 raise error
