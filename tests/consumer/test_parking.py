@@ -122,7 +122,7 @@ async def test_status_names_the_dead_letter_and_the_command_that_frees_its_key(a
         status = await Operations(app).status()
 
     assert (
-        f"consumer tasks: key 7 is blocked by the dead letter {first.id} (discard it, or fix its "
-        f"cause and run: postroom dead replay --from tasks {first.id})"
+        f"consumer tasks: key 7 is blocked by the dead letter {first.id} (fix its "
+        f"cause, and run: postroom dead replay --from tasks {first.id})"
     ) in status.problems
     assert effects(app) == []

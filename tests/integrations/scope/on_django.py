@@ -15,6 +15,8 @@ from tests.integrations.scope.rule import OPTIONS, Scenario
 # ruff: noqa: PLC0415 - these imports need the settings
 BACKEND = "postroom.integrations.django.tasks.PostroomBackend"
 TASK_TABLES = ("postroom_schedule", "postroom_unique", "postroom_worker")
+# Otherwise the next path's consumer would look like a rename, and wait for a move.
+RECORDS = ("postroom_subscription", "postroom_consumer")
 opened = set()
 
 
@@ -36,7 +38,7 @@ def start(database):
 
 
 def check(path):
-    for table in ("effect", "postroom_outbox", "postroom_inbox", *TASK_TABLES):
+    for table in ("effect", "postroom_outbox", "postroom_inbox", *TASK_TABLES, *RECORDS):
         execute(f"delete from {table}")  # noqa: S608
     connection.close()
     opened.clear()
