@@ -213,6 +213,7 @@ type WaitReason = Literal[
     "cancelled",
     "committed",  # its handler has committed by itself, and then failed
 ]
+"""Why a row waits or is dead; MySQL and SQL Server store at most 16 characters."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

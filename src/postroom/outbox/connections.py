@@ -114,9 +114,9 @@ class SyncOutbox(_BaseOutbox):
     ) -> tuple[Message, ...]:
         """Write the events to the outbox, in this order; return them as written.
 
-        An event is an instance of a `@message` class, or a `Message`; the options apply to each
-        event that is not a `Message`. Nothing is committed and no connection is opened: the
-        messages commit or roll back with the caller's transaction. Either all are written or none.
+        An event is an instance of a `@message` class, or a `Message`, which takes only
+        `properties` and the options of `unique`. Nothing is committed and no connection is opened:
+        the messages commit or roll back with the caller's transaction, either all or none.
         Raises `NoTransaction`, `InvalidMessage` or `MessageTooLarge`, all subclasses of
         `PutRefused`, before anything is written. A SQLAlchemy session with `autoflush` is flushed
         first, as before a query.

@@ -29,6 +29,16 @@ def waits_without_failure(row: Entry) -> bool:
     return row.wait_reason in {"running", "peer", "key", "interrupted", "identified_again"}
 
 
+def needs_attention(row: Entry) -> bool:
+    """Return whether a consumer's waiting row is a problem of the status.
+
+    A wait for an earlier version blocks nothing and ends by itself, and a first failure is what
+    retries are for.
+    """
+    is_first_failure = row.attempts == 1 and row.wait_reason != "no_handler"
+    return row.blocks and not (is_first_failure or waits_without_failure(row))
+
+
 def running_in(row: Entry) -> str | None:
     """Return the worker that has handed the row over; it may have died since."""
     return row.wait_detail if row.wait_reason == "running" else None

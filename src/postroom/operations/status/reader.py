@@ -93,7 +93,7 @@ from postroom.store import (
 )
 from postroom.store.consumers import ConsumerRecord
 from postroom.store.gap_log import GapLog
-from postroom.store.waits import waits_without_failure
+from postroom.store.waits import needs_attention
 from postroom.store.workers import Worker
 
 _BROKER_TIMEOUT = 3.0
@@ -611,11 +611,7 @@ async def _route_status(
     counts[State.READY] += len(handed_over)
     running_keys = {row.message.key for row in handed_over} - {None}
     if consumer_of(route) is not None:
-        rows = [row for row in rows if not waits_without_failure(row)]
-        # Waiting for an earlier version blocks nothing and resolves itself, so it is not a problem
-        # yet. Nor is a first failure, which is what retries are for.
-        rows = [row for row in rows if row.blocks]
-        rows = [row for row in rows if row.attempts != 1 or row.wait_reason == "no_handler"]
+        rows = list(filter(needs_attention, rows))
     blocked_keys = max(stats.blocked_by_route.get(route, 0) - len(running_keys), 0)
     due_since = stats.oldest_unsent_at if stats.due_since is None else stats.due_since
     return RouteStatus(
