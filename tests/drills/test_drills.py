@@ -271,7 +271,7 @@ DRILLS = [
         setup=Setup(broker="own nats"),
         incident=[do.limit_stream(6), do.put()],
         codes=["messages_refused"],
-        finding="route default: messages wait, because .*maximum messages",
+        finding="route default: messages wait.*, because .*maximum messages",
         remedy=[
             runbook("pause --route", NAME="default"),
             by_hand("Fix it", do.limit_stream(-1)),
@@ -552,7 +552,9 @@ def wait_for_recovery(system, drill):
 
     system.until(has_recovered, "the end of the alerts")
     do.status_shows(finding or "no problems found")(system)
-    do.console_shows(finding or "no problems found")(system)
+    # Without a named consumer, Kafka lists no backlog.
+    recovered = "partly checked" if drill.setup is DEBEZIUM else "no problems found"
+    do.console_shows(finding or recovered)(system)
     if finding:
         system.run("status --check")
 
