@@ -364,7 +364,7 @@ class System(ExitStack):
     def overview(self):
         """Return the text of the health card on the console's overview."""
         card = re.search(r'(?s)<section class="health card".*?</section>', self.get("console", "/"))
-        return html.unescape(re.sub(r"<[^>]+>", "", card[0])) if card else ""
+        return " ".join(html.unescape(re.sub(r"<[^>]+>", "", card[0])).split()) if card else ""
 
 
 def _shared(servers, name):
