@@ -246,7 +246,12 @@ DRILLS = [
     Drill(
         "PostroomConsumerStalled",
         "one message keeps pausing",
-        incident=[do.fault("unavailable", "a"), do.put(), do.status_shows("is stalled"), do.put()],
+        incident=[
+            do.fault("unavailable", "a"),
+            do.put("a", rounds=1),
+            do.status_shows("is stalled"),
+            do.put("bc"),
+        ],
         codes=["consumer_stalled"],
         finding=r"billing is stalled: message \S+ has paused it \d+ times.* cancel --from",
         remedy=[

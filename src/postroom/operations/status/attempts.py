@@ -18,7 +18,6 @@ from postroom.store.workers import Worker
 SET_CONCURRENCY = (
     "set `concurrency=8`, if its handlers lock the shared rows that they read and then change"
 )
-RESTART_IF_HUNG = "if it hangs, restart its worker, which runs the message again"
 _SAMPLED = 100
 """How many rows are read, besides the running ones, to find the oldest that waits."""
 
@@ -40,7 +39,8 @@ def hung_attempts(
             about=about,
             problem=f"a handler has been running for {span(age)}{beyond}: "
             f"{attempt.handler} in {attempt.process}",
-            fix=f"{RESTART_IF_HUNG}; if the same message hangs again, make it a dead letter",
+            fix="if it hangs, restart its worker, which runs the message again; if the same "
+            "message hangs again, let later messages of its key pass it as a dead letter",
             command=("cancel", *options, *separator, shell.quote(attempt.message_id)),
             task=attempt.handler,
             message_id=attempt.message_id,

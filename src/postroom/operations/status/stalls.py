@@ -269,7 +269,7 @@ def _pausing_findings(
         if message.others_succeed:
             fix += (
                 ', or take it out of errors={...: "pause"} so that the message is retried, or make '
-                "the message a dead letter"
+                "the message a dead letter, which later messages of its key pass"
             )
             yield replace(finding, fix=fix, command=_cancel(inbox, message.message_id, sources))
         else:  # it may be an outage, which must not fire a second alert
