@@ -149,6 +149,7 @@ async def test_long_calls_delay_no_quick_one_through_deploys_kills_and_freezes(
     server, tmp_path, monkeypatch
 ):
     monkeypatch.chdir(tmp_path)
+    monkeypatch.setenv("POSTROOM_GRACE", "10m")  # a deploy without a kill lets long calls finish
     fleet, puts, shop = Fleet(tmp_path), {}, {"__name__": "shop"}
     with postgresql.database(server.url) as url, closing(psycopg.connect(url)) as connection:
         connection.autocommit = True
