@@ -32,7 +32,7 @@ async def test_a_failed_message_is_stored_and_tried_again_in_order(billing: Bill
     await billing.publish(*(OrderPlaced(name, n) for n in range(10) for name in ("ann", "bob")))
 
     await billing.consume(
-        billing.consumer(mode="direct", **QUICK),
+        billing.consumer(mode="direct", concurrency=1, **QUICK),  # or the store may lose the lock
         until=lambda: len(billing.effects()) == 20 and not billing.stored(),
     )
 
