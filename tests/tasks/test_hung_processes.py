@@ -269,7 +269,7 @@ async def test_a_job_that_ends_when_empty_resumes_the_call_of_a_killed_worker(sq
     with closing(sqlite3.connect("shop.db")) as database, database:
         database.execute(
             "update postroom_outbox set state = 'waiting', blocks = 1, due_at = 1, "
-            "wait_reason = 'running', wait_detail = 'a killed worker'"
+            "error = 'it is running', wait_reason = 'running', wait_detail = 'a killed worker'"
         )
 
     await asyncio.to_thread(subprocess.run, [*COMMAND, "run", "--until-empty"], check=True)
