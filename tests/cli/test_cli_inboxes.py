@@ -169,7 +169,8 @@ def test_status_tells_consumers_from_the_outbox(shop: Shop) -> None:
     assert [each for each in paused if "paused" in each] == [
         (
             "consumer billing: paused by an outage, because a dependency is unavailable "
-            "(see its log) (it resumes when that is repaired)"
+            "(see its log) (it resumes when that is repaired; if its own pool is exhausted, "
+            "restart its workers)"
         )
     ]
 

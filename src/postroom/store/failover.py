@@ -21,7 +21,10 @@ REPAIR = (
     "consumer with a broker whose inbox is in this database; see docs/guides/failover.md"
 )
 PAUSE_ACTOR = "on_failover"
-PAUSE_REASON = "its database may have lost commits; repair with `reconcile` before you resume"
+PAUSE_REASON = (
+    "its database may have lost commits; repair with `reconcile` before you resume. If this "
+    "database is a copy, as for staging, do neither while it has the original's broker"
+)
 
 
 class OtherServerError(StoreUnavailable):

@@ -101,6 +101,7 @@ async def test_status_advises_to_retire_a_consumer_that_the_application_lacks(sh
     texts = [finding.sentence() for finding in report.findings if "no consumer" in finding.problem]
     assert texts
     assert all("`postroom retire billing`" in text and "run it" not in text for text in texts)
+    assert all(text.index("roll the deploy back") < text.index("retire") for text in texts)
 
 
 @pytest.mark.parametrize("code", [MOVED, RENAMED], ids=["moved", "renamed"])

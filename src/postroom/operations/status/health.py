@@ -337,7 +337,8 @@ def _consumer_problems(
     if inbox.paused:
         reason = inbox.pause_reason or "a dependency is unavailable (see its log)"
         paused = _because(ProblemCode.CONSUMER_PAUSED, about, "paused by an outage", reason)
-        yield replace(paused, fix="it resumes when that is repaired")
+        fix = "it resumes when that is repaired; if its own pool is exhausted, restart its workers"
+        yield replace(paused, fix=fix)
     yield from hung_attempts(inbox, now, limits.max_queue_age, ("--from", inbox.name, *option))
 
 
@@ -358,8 +359,9 @@ def _if_moved(
     if message_type or not application:
         return finding
     fix = (
-        f"the application has no {name}: unless another service runs it, use `postroom move` after "
-        f"a rename, or `postroom retire {shell.quote(name)}`"
+        f"the application has no {name}: unless another service runs it, import its module or roll "
+        "the deploy back; after a rename, use `postroom move`; only if its messages are unwanted, "
+        f"delete them with `postroom retire {shell.quote(name)}`"
     )
     return replace(finding, fix=fix, command=())
 

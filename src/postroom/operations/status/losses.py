@@ -22,7 +22,8 @@ def loss_findings(checks: Sequence[LossCheck]) -> Iterator[StatusFinding]:
                 about=f"consumer {check.consumer}",
                 problem=f"{counted(check.lost, 'sent message')} never reached it, and the broker "
                 "no longer has them",
-                fix="deliver them from the outbox, or give them up with --clear-gaps",
+                fix="if its inbox rows were deleted, a repair repeats their effects, so give them "
+                "up with --clear-gaps; otherwise deliver them from the outbox",
                 command=("reconcile", CONSUMER_PATH, "--from", check.consumer, "--repair"),
                 consumer=check.consumer,
             )
