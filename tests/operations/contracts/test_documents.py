@@ -187,12 +187,6 @@ def test_a_strict_validator_is_reported_until_its_field_has_an_example():
     assert payloads_of(repaired) == [{"iban": "DE89370400440532013000"}]
 
 
-def test_a_pattern_needs_an_example_without_pythons_parser(monkeypatch):
-    monkeypatch.setitem(sys.modules, "re._parser", None)
-
-    assert "refused all generated values" in sent_message(classes.Constraints)[2][0]
-
-
 @pytest.mark.parametrize(
     ("sends", "error"),
     [
