@@ -23,6 +23,7 @@ from postroom.connections.detect import unwrapped
 from postroom.connections.transaction import JoinedTransaction, join, join_async
 from postroom.errors import InvalidMessage, NoTransaction
 from postroom.message import Limits, Message
+from postroom.message.derived_ids import current_ids
 from postroom.outbox.encoder import ids_for, in_codec_thread
 from postroom.outbox.put import EncodedPut, hide_frames_if_sensitive, parse_put
 from postroom.outbox.writer import RowWriter
@@ -76,11 +77,14 @@ class _BaseOutbox:
         try:
             joined = await self._join(connection)
             call = parse_put(events, options)
-            with ids_for(connection):
-                if self._is_async and may_block(events, options):
+            if self._is_async and may_block(events, options):
+                with ids_for(connection):
                     put, spans = await in_codec_thread(partial(writer.encoder.encode, call))
-                    joined = await self._join(connection)  # the transaction may have ended
-                else:
+                joined = await self._join(connection)  # the transaction may have ended meanwhile
+            elif current_ids.get() is None:  # outside a handler, the block would only cost time
+                put, spans = writer.encoder.encode(call)
+            else:
+                with ids_for(connection):
                     put, spans = writer.encoder.encode(call)
             with spans:
                 if not await writer.write(joined, put):

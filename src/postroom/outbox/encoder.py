@@ -47,7 +47,7 @@ class Encoder:
 
     def encode(self, call: PutCall) -> tuple[EncodedPut, AbstractContextManager[object]]:
         """Return the messages, and a block whose exit ends their spans. Raises PutRefused."""
-        events, options, unique = call
+        events, options, unique = call.events, call.options, call.unique
         tracing = tracer()
         messages = tuple([self._message(event, options, not tracing.enabled) for event in events])
         if unique is not None and messages:

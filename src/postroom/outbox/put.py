@@ -1,7 +1,8 @@
 """A put before and after its events are encoded, and the results of a put that is queued."""
 
 from collections.abc import Generator, Sequence
-from typing import Any, NamedTuple
+from dataclasses import dataclass
+from typing import Any
 
 from postroom.codecs.encoding import (
     PutOptions,
@@ -11,7 +12,8 @@ from postroom.codecs.unique import Unique, pop_unique
 from postroom.message import Message
 
 
-class PutCall(NamedTuple):
+@dataclass(slots=True)
+class PutCall:
     """The arguments of one call of `put`."""
 
     events: Sequence[object]
@@ -20,7 +22,8 @@ class PutCall(NamedTuple):
     unique: Unique | None
 
 
-class EncodedPut(NamedTuple):
+@dataclass(slots=True)
+class EncodedPut:
     """The checked messages of a put, as they will be written."""
 
     messages: tuple[Message, ...]

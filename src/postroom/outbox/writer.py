@@ -67,7 +67,7 @@ class RowWriter:
 
     async def write(self, joined: JoinedTransaction, put: EncodedPut) -> bool:
         """Write all rows of the put or none; return False for a duplicate of a unique put."""
-        messages, unique = put
+        messages, unique = put.messages, put.unique
         try:
             rows = self._rows(messages)
             if current_ids.get() is not None:
