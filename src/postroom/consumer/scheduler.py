@@ -295,7 +295,7 @@ async def _keep_declared(
 
 
 async def _rewind(store: Store, record: ScheduleRecord) -> bool:
-    """Resume a task that a wrong clock has moved into the future; return whether it had.
+    """Move a schedule back that a wrong clock has left in the future; False if it is not.
 
     A tick that has run early keeps its id, so the inbox drops it when its time comes.
     """

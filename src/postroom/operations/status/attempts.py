@@ -40,7 +40,7 @@ def hung_attempts(
             problem=f"a handler has been running for {span(age)}{beyond}: "
             f"{attempt.handler} in {attempt.process}",
             fix="if it hangs, restart its worker, which runs the message again; if the same "
-            "message hangs again, let later messages of its key pass it as a dead letter",
+            "message hangs again, and its key may continue without it, make it a dead letter",
             command=("cancel", *options, *separator, shell.quote(attempt.message_id)),
             task=attempt.handler,
             message_id=attempt.message_id,
