@@ -54,7 +54,17 @@ _UVLOOP_SUBSET = (
 """The parts of every suite that `make check` repeats under uvloop; `make soak` runs the rest."""
 
 
+def pytest_addoption(parser):
+    parser.addoption(
+        "--jitter", metavar="SEED", help="slow calls at random, to find races in tests"
+    )
+
+
 def pytest_configure(config):
+    if seed := config.getoption("jitter"):
+        from tests.support.jitter import Jitter  # noqa: PLC0415 - it imports the drivers
+
+        config.pluginmanager.register(Jitter(seed))
     config.addinivalue_line("markers", "both_loops: runs under asyncio and under uvloop")
 
 

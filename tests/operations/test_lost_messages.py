@@ -69,10 +69,11 @@ class Shop:
             pass
         await relay.leave()
 
-    async def handle(self, *numbers):
+    async def handle(self, *numbers, and_others=()):
+        """`and_others` are earlier messages of other keys, which may come after these."""
         async with self.app.running_consumer(self.billing):
             await self.send(*numbers)
-            await until(lambda: set(numbers) <= set(self.billed))
+            await until(lambda: {*numbers, *and_others} <= set(self.billed))
 
     async def lose(self, *numbers):
         """As in a purge, the broker has confirmed them and no longer has them."""
@@ -325,8 +326,7 @@ async def test_a_loss_in_a_backlog_is_counted_but_not_guessed(shop):
 
     assert (report.missing, list(report.messages())) == (1, [])
     assert (await shop.operations.reconcile()).missing == 1
-    await shop.handle(5)
-    await until(lambda: {1, 3} <= set(shop.billed))
+    await shop.handle(5, and_others={1, 3})
     await shop.operations.repair(await shop.operations.reconcile()).apply(actor="ada")
-    await shop.handle(4)
+    await shop.handle(4, and_others={2})
     assert sorted(shop.billed) == [0, 1, 2, 3, 4, 5]
