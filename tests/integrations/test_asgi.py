@@ -146,9 +146,9 @@ def test_messages_are_handled_each_time_the_application_runs(shop, client_of):
     for order in ("1", "2"):
         with client_of(lifespan) as client:
             shop.put(order)
-            wait(lambda: order in shop.handled and get(client, "ready").is_success)  # noqa: B023
+            wait(lambda: order in shop.handled)  # noqa: B023
 
-            assert [get(client, path).status_code for path in PATHS] == [200] * 4
+            wait(lambda: [get(client, path).status_code for path in PATHS] == [200] * 4)
             assert "postroom_database_up 1" in get(client, "metrics").text
         assert shop.sql("select count(*) from postroom_relay") == [(0,)]
 

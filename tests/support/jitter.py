@@ -28,7 +28,7 @@ _SHARE_OF_SLOW_TASKS = 0.15
 
 class Jitter:
     def __init__(self, seed):
-        self.seed, self.random, self.left = seed, random.Random(), 0
+        self.seed, self.random, self.left = seed, random.Random(), 0  # noqa: S311
         self.tasks = WeakKeyDictionary()
         for owner in {base for kind in _CLASSES for base in kind.__mro__}:
             for name, method in list(vars(owner).items()):
@@ -52,7 +52,7 @@ class Jitter:
         is_slow = self.random.random() < _SHARE_OF_SLOW_TASKS
         if asyncio._get_running_loop() is None:  # a sync handler's thread
             self.left -= is_slow
-            sleep(_DELAY * is_slow)
+            sleep(_DELAY * is_slow)  # noqa: ASYNC251
         elif self.tasks.setdefault(task := asyncio.current_task(), _DELAYS_IN_A_TASK * is_slow):
             self.tasks[task] -= 1
             self.left -= 1
