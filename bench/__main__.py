@@ -31,6 +31,7 @@ from bench.service import RunFailed
 from bench.steady import suite as steady
 from bench.steady import tasks as steady_tasks
 from bench.testbed import Bench
+from bench.wide import suite as wide
 from postroom.lab.servers.postgresql import ServerMissing
 
 
@@ -57,6 +58,7 @@ SUITES = {
     "embedded": Suite(embedded.measure, 3),
     "move": Suite(move.measure, 1),
     "growth": Suite(growth.measure, 1),
+    "wide": Suite(wide.measure, 1),
 }
 _DEFAULT = ("consume", "end-to-end", "steady", "memory")
 
