@@ -14,7 +14,7 @@ import pytest
 
 from postroom.brokers.sqlite.broker import EmbeddedBroker
 from postroom.brokers.sqlite.subscription import EmbeddedDelivery
-from postroom.consumer.transactions.executor import Transaction
+from postroom.connections.handlers.commit_guard import CommitGuard
 from postroom.stores.mysql.store import MysqlStore
 from postroom.stores.postgresql.store import PostgresqlStore
 from postroom.stores.sqlite.store import SqliteStore
@@ -34,7 +34,7 @@ class Jitter:
             for name, method in list(vars(owner).items()):
                 if inspect.iscoroutinefunction(method) and not name.startswith("_"):
                     setattr(owner, name, self._slowed(method))
-        Transaction.call = self._slowed(Transaction.call)  # between a handler and its commit
+        CommitGuard.require = self._slowed(CommitGuard.require)  # between a handler and its commit
 
     def _slowed(self, method):
         @functools.wraps(method)

@@ -324,7 +324,8 @@ async def test_a_silent_wire_is_noticed(
         await other.open()
         async with other.subscribe([topic], group="billing", prefetch=1) as box:
             proxy.silence()
-            with pytest.raises(BrokerUnavailable, match="heartbeat"):
+            # A request may be under way, whose timeout then comes first.
+            with pytest.raises(BrokerUnavailable, match=r"heartbeat|did not answer"):
                 await receive(box)
 
 
