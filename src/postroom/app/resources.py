@@ -252,6 +252,7 @@ class Resources:
             closing.enter_context(self.subscribers.added(self._failures))
             if self.database is not None:
                 closing.push_async_callback(self.database.release)
+                closing.enter_context(self.database.reusing_connections())
             self._state.closing = closing.pop_all()
         self._state.loop = asyncio.get_running_loop()
 

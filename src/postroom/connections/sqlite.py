@@ -5,7 +5,7 @@ import sqlite3
 import threading
 import time
 import weakref
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass
 from functools import partial
@@ -168,10 +168,15 @@ class _Connection(sqlite3.Connection):
         return False
 
 
+def changes_session(action: int, details: Sequence[str | None]) -> bool:
+    """Return whether the arguments of an authorizer show a change that outlasts the transaction."""
+    is_setting = action == sqlite3.SQLITE_PRAGMA and details[1] is not None
+    return is_setting or action == sqlite3.SQLITE_ATTACH or details[2] == "temp"
+
+
 def _note_change(changes: list[int], action: int, *details: str | None) -> int:
     """SQLite calls this only when it compiles a statement."""
-    is_setting = action == sqlite3.SQLITE_PRAGMA and details[1] is not None
-    if (is_setting or action == sqlite3.SQLITE_ATTACH or details[2] == "temp") and is_in_handler():
+    if changes_session(action, details) and is_in_handler():
         changes.append(action)
     return sqlite3.SQLITE_OK
 

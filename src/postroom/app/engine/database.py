@@ -2,13 +2,19 @@
 
 import sqlite3
 import sys
-from collections.abc import AsyncIterator, Iterator, Mapping
-from contextlib import asynccontextmanager, contextmanager, suppress
+from collections.abc import AsyncIterator, Callable, Iterator, Mapping
+from contextlib import (
+    AbstractContextManager,
+    asynccontextmanager,
+    contextmanager,
+    nullcontext,
+    suppress,
+)
 from functools import cache, cached_property
 from importlib import import_module
 from importlib.util import find_spec
 from typing import Any
-from weakref import WeakSet, ref
+from weakref import WeakKeyDictionary, WeakSet, ref
 
 from sqlalchemy import URL, Engine, NullPool, QueuePool, create_engine, event, make_url
 from sqlalchemy.exc import ArgumentError
@@ -22,6 +28,7 @@ from sqlalchemy.ext.asyncio import (
 from sqlalchemy.orm import Session, scoped_session, sessionmaker
 from sqlalchemy.util import greenlet_spawn
 
+from postroom.app.engine.sqlite_pool import ReusableConnection, SqliteReuse
 from postroom.connections.handlers.call_scope import CallSessions
 from postroom.connections.sqlalchemy import late_puts  # noqa: F401 - its listeners must see the first commit
 from postroom.connections.sqlalchemy.client import begin_immediately
@@ -46,7 +53,7 @@ _STORE_OPTIONS = (
 )
 _BACKENDS = {"postgres": "postgresql", "mysql2": "mysql", "sqlserver": "mssql"}
 _QUEUE_OPTIONS = ("pool_size", "max_overflow", "pool_timeout", "pool_use_lifo")
-"""Ignored without a pool, so that one program runs on both SQLite and a server."""
+"""Ignored on SQLite, so that one program runs on both SQLite and a server."""
 _CLIENTS = {
     "postgresql": ("psycopg", "psycopg2"),
     "mysql": ("pymysql", "MySQLdb"),
@@ -55,6 +62,7 @@ _CLIENTS = {
 }
 """For a URL that names no client: the first of these that is installed."""
 _created: WeakSet[Engine] = WeakSet()
+_sqlite_reuse = WeakKeyDictionary[Engine, SqliteReuse]()
 _pooled: WeakSet[Engine] = WeakSet()
 _inherited_pools: list[object] = []
 """Kept in a forked child: some clients end the parent's connection when they are collected."""
@@ -128,6 +136,25 @@ class Database:
             connection.rollback()
 
         event.listen(self.engine, "checkout", create_tables)
+
+    def reusing_connections(self) -> AbstractContextManager[None]:
+        """Return a block in which `from_url`'s engine keeps its connections to an SQLite file."""
+        reuse = _sqlite_reuse.get(self.engine)
+        return nullcontext() if reuse is None else reuse.enabled()
+
+    @property
+    def keeps_connections(self) -> bool:
+        """Whether idle connections to a server stay open until the engine is disposed."""
+        return type(self.engine.pool) is QueuePool and self.engine.dialect.name != "sqlite"
+
+    @contextmanager
+    def calling_at_dispose(self, function: Callable[[object], None]) -> Iterator[None]:
+        """Call the function with the engine whenever that is disposed during the block."""
+        event.listen(self.engine, "engine_disposed", function)
+        try:
+            yield
+        finally:
+            event.remove(self.engine, "engine_disposed", function)
 
     async def release(self) -> None:
         """Close the idle connections of our own engine, and async ones, whose loop may end now."""
@@ -233,10 +260,21 @@ def engine_for(
 def _sqlite_engine(url: URL, options: Mapping[str, Any]) -> Engine | AsyncEngine:
     if url.database in {None, "", ":memory:"}:  # each connection would have its own
         raise SettingsError(CANNOT_OPEN)
-    if "poolclass" not in options:  # an open SQLite connection does not survive a fork
-        options = {name: value for name, value in options.items() if name not in _QUEUE_OPTIONS}
-        options["poolclass"] = NullPool
-    return begin_immediately(_create_engine(url, options))
+    if "poolclass" in options:
+        return begin_immediately(_create_engine(url, options))
+    options = {name: value for name, value in options.items() if name not in _QUEUE_OPTIONS}
+    arguments = options.get("connect_args", {})
+    if {"factory", "creator", "async_creator", "module", "pool"} & {*arguments, *options}:
+        return begin_immediately(_create_engine(url, {**options, "poolclass": NullPool}))
+    options["connect_args"] = {
+        **arguments,
+        "factory": ReusableConnection,
+        "check_same_thread": False,
+    }
+    engine = _create_engine(url, {**options, "max_overflow": -1, "pool_use_lifo": True})
+    sync_engine = engine.sync_engine if isinstance(engine, AsyncEngine) else engine
+    _sqlite_reuse[sync_engine] = SqliteReuse(sync_engine)
+    return begin_immediately(engine)
 
 
 def _server_engine(url: URL, options: Mapping[str, Any]) -> Engine | AsyncEngine:
