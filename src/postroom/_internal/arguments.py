@@ -6,9 +6,18 @@ from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, S
 from dataclasses import fields
 from datetime import datetime, timedelta
 from enum import Enum
-from functools import cache
+from functools import cache, lru_cache
 from types import NoneType, UnionType
-from typing import Any, Generic, Literal, get_args, get_origin, get_type_hints
+from typing import (
+    Any,
+    Generic,
+    Literal,
+    get_args,
+    get_origin,
+    get_protocol_members,
+    get_type_hints,
+    is_protocol,
+)
 
 from postroom._internal.redact import redacted
 
@@ -105,7 +114,18 @@ def _fits(value: object, kind: Any, of: tuple[Any, ...]) -> bool:
         return isinstance(value, Iterable) and not isinstance(value, str | bytes | Mapping)
     if isinstance(kind, type) and issubclass(kind, Enum):
         return value in list(kind)
-    return not isinstance(kind, type) or isinstance(value, kind)
+    return not isinstance(kind, type) or _is_instance(value, kind)
+
+
+def _is_instance(value: object, kind: type) -> bool:
+    if is_protocol(kind):  # `isinstance` takes a millisecond for the members of a store
+        return all(hasattr(value, name) for name in _members_not_in(type(value), kind))
+    return isinstance(value, kind)
+
+
+@lru_cache(maxsize=64)
+def _members_not_in(cls: Any, protocol: Any) -> list[str]:
+    return [name for name in get_protocol_members(protocol) if not hasattr(cls, name)]
 
 
 def _is_list(kind: Any, of: tuple[Any, ...]) -> bool:

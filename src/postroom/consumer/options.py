@@ -4,7 +4,7 @@ from collections.abc import Callable, Mapping, Sequence
 from contextlib import AbstractAsyncContextManager, AbstractContextManager
 from dataclasses import dataclass, field, replace
 from datetime import timedelta
-from typing import Any, Literal, Self, TypedDict, Unpack, overload
+from typing import Any, ClassVar, Literal, Self, TypedDict, Unpack, overload
 
 from postroom._internal.arguments import check_fields
 from postroom._internal.clock import Clock, SystemClock, check_span
@@ -81,6 +81,7 @@ class ConsumerArguments(TypedDict, total=False):
 class ConsumerOptions:
     """A consumer's name, options and handlers, which do not change while it runs."""
 
+    _is_begin_verified: ClassVar[bool] = False
     name: str = field(kw_only=False)
     """Identifies the consumer's inbox rows, and names its group on the broker. Under another name,
     the consumer would not recognize the messages that it has handled, so rename it only with

@@ -7,6 +7,7 @@ Call `app_fixture` in conftest.py. For the others, write there
 import os
 from collections.abc import Iterator
 from contextlib import ExitStack
+from functools import cache
 from typing import Any
 
 import pytest
@@ -33,9 +34,15 @@ def app_fixture(
             "app_fixture() stops the application from sending: call it only in conftest.py, under "
             "pytest"
         )
-    Harness(app, engine=engine)._isolate(_isolated)
+    outer = Harness(app, engine=engine)
+    outer._isolate(_isolated)
 
-    def harness() -> Iterator[Harness]:
+    @cache
+    def disconnect_at_end(config: pytest.Config) -> None:
+        config.add_cleanup(outer._puts.store.close)
+
+    def harness(pytestconfig: pytest.Config) -> Iterator[Harness]:
+        disconnect_at_end(pytestconfig)
         with Harness(app, eager=eager) as entered:
             yield entered
 

@@ -9,8 +9,7 @@ import secrets
 from collections import Counter
 from collections.abc import Awaitable, Callable, Coroutine, Iterable, Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import ExitStack, contextmanager, suppress
-from dataclasses import fields, replace
+from contextlib import ExitStack, closing, contextmanager, suppress
 from datetime import UTC, datetime, timedelta
 from typing import TYPE_CHECKING, Any, Self
 from unittest.mock import patch
@@ -22,19 +21,16 @@ from postroom.brokers.memory import MemoryBroker
 from postroom.checks.sends import assert_declared
 from postroom.codecs.unique import debounce_name
 from postroom.connections.captures import captures
-from postroom.consumer import Consumer, ParkGaps, Result
+from postroom.consumer import Consumer
 from postroom.consumer.derived import subscribes_to
-from postroom.consumer.options import ConsumerOptions
-from postroom.drivers import store_of
-from postroom.errors import SettingsError, StoreError
-from postroom.events import ConsumerPaused, DeadLettered, Event, HandlerFailed
+from postroom.errors import SchemaMismatch, SettingsError, StoreError
 from postroom.message import Entry, Message, State
-from postroom.policies.route import DEFAULT_BROKER
 from postroom.process.loops import for_handlers
 from postroom.store import Addressed, Query, Store, inbox_route
 from postroom.testing.assertions import PutAssertions, Record, snapshot
-from postroom.testing.delivering import ImmediateConsumer, deliver, runnable
+from postroom.testing.delivering import ImmediateConsumers, runnable
 from postroom.testing.handler_check import Effects, HandlerCheck
+from postroom.testing.kept_store import KeptStore
 
 if TYPE_CHECKING:
     from postroom.testing.joined import JoinedConnection
@@ -49,7 +45,12 @@ _MAX_ROUNDS = 100
 class _Puts:
     """The `Capture` of a harness; its keys are message ids."""
 
+    store: KeptStore
+    """Like `verified`, it belongs to the outermost harness."""
+
     def __init__(self) -> None:
+        self.verified: dict[str, object] = {}
+        """By consumer: the `begin` that is known to commit."""
         self.events: dict[str, object] = {}
         self.routes: dict[str, set[str]] = {}
         self.webhooks: set[str] = set()
@@ -129,7 +130,14 @@ class Harness(PutAssertions):
         with ExitStack() as undo:
             self._puts.recording = True
             self._isolate(undo)
-            self._blocking(self._with_store(lambda store: store.migrate()))
+            database = resources_of(self._app).database
+            if database is not None:
+                undo.enter_context(database.reusing_connections())
+            with ExitStack() as setup:
+                if database is None or not database.keeps_connections:
+                    for stack in (setup, undo):  # another fixture may then replace the database
+                        stack.callback(self._puts.store.close)
+                self._use_store(_migrate)
             if self._is_eager:
                 from postroom.testing.commits import after_commits  # noqa: PLC0415 - SQLAlchemy
 
@@ -154,6 +162,13 @@ class Harness(PutAssertions):
         # An outer harness may also capture the store that its `engine` replaced.
         outer = [key for key, puts in captures.items() if puts is captures.get(id(original))]
         stores = (id(original), id(app.store), *outer)
+        if self._engine is None and isinstance(puts := captures.get(id(original)), _Puts):
+            self._puts.store, self._puts.verified = puts.store, puts.verified
+        else:
+            self._puts.store = KeptStore(app.settings)
+            undo.callback(self._puts.store.close)
+            if resources.database is not None:
+                undo.enter_context(resources.database.calling_at_dispose(self._puts.store.close))
         # Only its own entries are restored, because another application's harness may end later.
         for store in set(stores):
             if store in captures:
@@ -186,15 +201,11 @@ class Harness(PutAssertions):
         """Delete the messages so far, such as those of a test's setup."""
 
         async def discard(store: Store) -> None:
-            for query in self._puts.queries():
-                await store.discard(query, limit=_PAGE, actor="test", dry_run=False)
-            marks = {_INBOX: await store.now() + timedelta(seconds=1)}  # a discard leaves them
-            await store.prune(
-                sent_before=None, inbox_before=marks, limit=_PAGE, actor="test", dry_run=False
-            )
+            seqs = [entry.seq for entry in await self._entries(store)]
+            await store.consumer_tables().delete_rows(seqs)
 
         if self._puts.routes and self._joined is None:
-            self._blocking(self._with_store(discard))
+            self._use_store(discard)
         self._puts.routes.clear()
         self._done.clear()
         self.broker.published.clear()
@@ -213,7 +224,9 @@ class Harness(PutAssertions):
         __tracebackhide__ = True
         if self._needs_await():
             raise SettingsError("drain() would block the application: await drain_async()")
-        return _run_in_thread(self.drain_async(scheduled=scheduled))
+        self._failed.clear()
+        entries = self._read_entries()  # here, which saves the event loop two threads
+        return _run_in_thread(self._on_app_loop(self._drain(entries, scheduled=scheduled)))
 
     async def drain_async(self, *, scheduled: bool = False) -> int:
         """Like `drain`; async handlers run on the lifespan's event loop, or else on this one."""
@@ -272,17 +285,24 @@ class Harness(PutAssertions):
         consumer = declared.within(self._app.routes, limits=self._app.settings.limits)
         return consumer if self._joined is None else self._joined.adapt(consumer)
 
-    async def _drain(self, *, scheduled: bool) -> int:
+    async def _drain(self, entries: list[Entry] | None = None, *, scheduled: bool) -> int:
         __tracebackhide__ = True
-        with patch.object(self, "_is_draining", True):  # noqa: FBT003
-            return await self._drain_in_rounds(scheduled=scheduled)
+        verified = self._puts.verified if self._joined is None else {}
+        self._is_draining = True
+        try:
+            with closing(ImmediateConsumers(verified)) as consumers:
+                return await self._drain_in_rounds(consumers, entries, scheduled=scheduled)
+        finally:
+            self._is_draining = False
 
-    async def _drain_in_rounds(self, *, scheduled: bool) -> int:
+    async def _drain_in_rounds(
+        self, consumers: ImmediateConsumers, entries: list[Entry] | None, *, scheduled: bool
+    ) -> int:
         __tracebackhide__ = True
-        count = 0
+        count, delivered = 0, set[str]()
         for _ in range(_MAX_ROUNDS):
             before, now = count, datetime.now(UTC)
-            entries = self._joined_entries()
+            entries = self._joined_entries() if entries is None else entries
             if entries is None:
                 entries = await self._with_store(self._entries)
             for entry in runnable(entries, now, self._failed):
@@ -290,13 +310,15 @@ class Harness(PutAssertions):
                 is_due = (entry.due_at or now) <= now or (scheduled and count == before)
                 if is_due:
                     self._failed.add(entry.message.id)
-                    count += await self._deliver(entry.message)
+                    count += await self._deliver(consumers, entry.message)
                     self._failed.discard(entry.message.id)
-            if count == before:
+                    delivered.add(entry.message.id)
+            if count == before or self._puts.routes.keys() <= delivered:
                 return count
+            entries = None
         raise AssertionError(f"handlers still put messages after {_MAX_ROUNDS} rounds")
 
-    async def _deliver(self, message: Message) -> int:
+    async def _deliver(self, consumers: ImmediateConsumers, message: Message) -> int:
         __tracebackhide__ = True
         app, places, count = self._app, self._puts.routes[message.id], 0
         brokers = {route.broker for route in app.routes if route.name in places}
@@ -305,23 +327,25 @@ class Harness(PutAssertions):
             await self.broker.open()  # the end of a lifespan closes it
             await self.broker.publish([message], timeout=timedelta(seconds=1))
         for declared in app.consumers:
-            consumer = self._configured(declared)
+            consumer = consumers.configured(declared, self._configured)
             subscribes = consumer.broker in brokers and subscribes_to(consumer, message.topic)
             receives = subscribes or inbox_route(consumer.name) in places
             if receives and (message.id, consumer.name) not in self._done:
-                if message.id in self._puts.webhooks:
-                    consumer = replace(consumer, handlers=consumer.handlers.without_inbox())
                 self._puts.debounce_starts[debounce_name(message.id, message.headers)] += 1
-                await _handle(consumer, message)
+                await consumers.handle(
+                    consumer, message, inbox=message.id not in self._puts.webhooks
+                )
                 self._done.add((message.id, consumer.name))
                 count += 1
         return count
 
     def _read(self) -> Sequence[Record]:
-        entries = self._joined_entries()
-        if entries is None:
-            entries = self._blocking(self._with_store(self._entries))
+        entries = self._read_entries()
         return [Record(self._puts.events[entry.message.id], entry.message) for entry in entries]
+
+    def _read_entries(self) -> list[Entry]:
+        entries = self._joined_entries()
+        return self._use_store(self._entries) if entries is None else entries
 
     def _summary(self) -> str:
         missing = len(self._puts.routes) - len(self._read())
@@ -340,12 +364,18 @@ class Harness(PutAssertions):
         pages = [await store.find(query, limit=_PAGE) for query in self._puts.queries()]
         return sorted((entry for page in pages for entry in page), key=lambda entry: entry.seq)
 
+    def _use_store[T](self, work: Callable[[Store], Awaitable[T]]) -> T:
+        if resources_of(self._app).given_store is None:
+            return self._puts.store.run(work)
+        return self._blocking(self._with_store(work))
+
     async def _with_store[T](self, work: Callable[[Store], Awaitable[T]]) -> T:
-        """Work on a new store if possible, because an open one is tied to its event loop."""
-        given = resources_of(self._app).given_store
-        if given is not None and resources_of(self._app).loop is not None:
-            return await self._on_app_loop(asyncio.wait_for(work(given), None))
-        store = given or store_of(self._app.settings)
+        resources = resources_of(self._app)
+        store = resources.given_store
+        if store is None:
+            return await asyncio.to_thread(self._puts.store.run, work)
+        if resources.loop is not None:
+            return await self._on_app_loop(asyncio.wait_for(work(store), None))
         await store.open()
         try:
             return await work(store)
@@ -378,6 +408,13 @@ class Harness(PutAssertions):
         return _run_in_thread(work)
 
 
+async def _migrate(store: Store) -> None:
+    with suppress(SchemaMismatch):  # the file of an SQLite database may be missing
+        if not await store.pending_migrations():
+            return
+    await store.migrate()
+
+
 def _run_in_thread[T](work: Coroutine[Any, Any, T]) -> T:
     """Leave the caller's event loop alone, whether it runs or not."""
     __tracebackhide__ = True
@@ -388,23 +425,3 @@ def _run_in_thread[T](work: Coroutine[Any, Any, T]) -> T:
 
     with ThreadPoolExecutor(1, "postroom-test") as pool:
         return pool.submit(run).result()
-
-
-async def _handle(consumer: Consumer, message: Message) -> None:
-    """Handle the message now, or raise the reason."""
-    __tracebackhide__ = True
-    errors: list[BaseException] = []
-
-    def observe(event: Event) -> None:
-        if isinstance(event, HandlerFailed | DeadLettered | ConsumerPaused):
-            errors.append(getattr(event, "exception", None) or AssertionError(event.error))
-
-    options = {field.name: getattr(consumer, field.name) for field in fields(ConsumerOptions)}
-    # In the mode `broker`, a failure leaves no row that would block its key in later tests.
-    mode = "direct" if isinstance(consumer.versions, ParkGaps) else "broker"
-    options.update(mode=mode, broker=DEFAULT_BROKER)
-    immediate = ImmediateConsumer(**options)
-    (result,) = await deliver(immediate.within(observers=[observe]), message)
-    if result not in {Result.DONE, Result.DUPLICATE, Result.STALE}:
-        problem = f"{consumer.name} did not handle {message.type}: it was {result}"
-        raise next(iter(errors), AssertionError(problem))

@@ -137,7 +137,7 @@ class ConsumerDatabase:
             asyncio.Semaphore(_CALL_CONNECTIONS) if options.handlers.has_calls else nullcontext()
         )
         """Hundreds of handlers without a transaction must not need as many connections."""
-        self.is_begin_verified = False
+        self.is_begin_verified = options._is_begin_verified  # noqa: SLF001
         """Whether `begin` is known to commit. Before that, most errors mean a wrong setup."""
         self.stopping = False
         """Once true, no further handlers are called; it may be set at any time."""
