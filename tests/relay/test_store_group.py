@@ -254,3 +254,26 @@ async def test_routes_poll_by_themselves_without_the_shared_poll(process, fault)
     await process.send("a")
 
     assert process.sent == ["a"]
+
+
+async def test_frequent_commits_without_puts_cause_few_reads(tmp_path):
+    store = open_store(url := f"sqlite:///{tmp_path}/shop.db")
+    engine = sa.create_engine(url)
+    async with AsyncExitStack() as stack:
+        await store.open()
+        stack.push_async_callback(store.close)
+        stack.callback(engine.dispose)
+        await store.migrate()
+        process, pauses = Process(store, engine, stack), []
+        await process.start(**NO_POLLS)
+
+        async def commit_at_once(_timeout):
+            pauses.append(asyncio.get_running_loop().time())
+
+        store.new_rows = lambda *, after, **_: asyncio.sleep(0, ((), after))
+        store.wait = commit_at_once
+        with engine.begin() as connection:
+            connection.exec_driver_sql("create table other (n)")
+        await until(lambda: len(pauses) > 20)
+
+    assert pauses[20] - pauses[0] > 0.05

@@ -30,6 +30,9 @@ from postroom.store.finding_work import PendingWork, WaitResult
 
 Guard = Callable[[Callable[[], Awaitable[bool]]], Awaitable[bool | None]]
 """Runs a call to the store; returns None during an outage."""
+_FREQUENT = 0.01
+_LONGEST_PAUSE = 0.04
+"""Seconds by which a put may be noticed later, while commits without puts follow that closely."""
 
 
 @dataclass(slots=True, eq=False)
@@ -57,6 +60,8 @@ class StoreGroup:
         self._has_waiting = asyncio.Event()
         self._polled_at = -math.inf
         self._poll_shortening = 0.0
+        self._unexplained_at = -math.inf
+        self._pause = 0.0
 
     def renew_with(self, leases: LaneLeases, interval: timedelta) -> None:
         """Bring the renewals of the next interval forward; the store commits them together."""
@@ -141,8 +146,21 @@ class StoreGroup:
             if ready_lanes := frozenset(row.lane for row in owned if row.state == State.READY):
                 worker.wakeup.set_for(ready_lanes)
                 self._note_woken([worker])
-        if self._is_watched or not is_complete or (result is WaitResult.COMMIT and not rows):
+        is_unexplained = result is WaitResult.COMMIT and not rows
+        if self._is_watched or not is_complete or is_unexplained:
             self._wake_all()
+        if is_unexplained:
+            await self._pause_if_frequent()
+
+    async def _pause_if_frequent(self) -> None:
+        """SQLite reports every commit, and reading after each one would slow the handlers."""
+        loop = asyncio.get_running_loop()
+        if loop.time() - self._unexplained_at < _FREQUENT:
+            self._pause = min(self._pause + _FREQUENT / 4, _LONGEST_PAUSE)
+            await asyncio.sleep(self._pause)
+        else:
+            self._pause = 0
+        self._unexplained_at = loop.time()
 
     async def _poll_if_due(self) -> None:
         """Poll for the idle routes; this finds what no notification has announced."""

@@ -72,6 +72,7 @@ PLANS = {
     "started": ["PRIMARY KEY (consumer=? AND message_key=?)"],
     "delete-start": ["PRIMARY KEY (consumer=? AND message_key=?)"],
     "fence": ["lane USING PRIMARY KEY (route=? AND number=?)"],
+    "lanes-with-ready": ["COVERING INDEX postroom_outbox_ready (route=? AND lane=?)"],
     "ready-seqs": ["COVERING INDEX postroom_outbox_ready (route=? AND lane=? AND seq>?)"],
     "ready-rows": [BY_SEQ, "COVERING INDEX postroom_outbox_blockers (route=? AND key=? AND seq<?)"],
     "still-ready": [BY_SEQ, OF_KEY],

@@ -203,6 +203,14 @@ select lane.number from json_each(:lanes) as ours cross join postroom_lane as la
 where lane.route = :route and lane.number = json_extract(ours.value, '$[0]')
     and lane.epoch = json_extract(ours.value, '$[1]') and lane.owner is not null;
 
+-- name: lanes-with-ready
+select place.key from json_each(:places) as place
+where exists (
+    select 1 from postroom_outbox
+    where route = json_extract(place.value, '$[0]') and lane = json_extract(place.value, '$[1]')
+        and state = 'ready'
+);
+
 -- name: ready-seqs
 select seq from postroom_outbox
 where state = 'ready' and route = ? and lane = ? and seq > ? order by seq;

@@ -38,7 +38,8 @@ def choose(
     chosen: list[int] = []
     last = dict.fromkeys(lanes, 0)
     taken = dict.fromkeys(lanes, 0)
-    unfilled = list(lanes)
+    places = json.dumps([(lane.route, lane.number) for lane in lanes])
+    unfilled = [lanes[index] for (index,) in session.rows("lanes-with-ready", places=places)]
     while unfilled and len(chosen) < limit:
         quota = max(1, (limit - len(chosen)) // len(unfilled))
         for lane in list(unfilled):
