@@ -18,6 +18,7 @@ from postroom.codecs.serializers import (
     lenient_writers,
     models_in,
     nested_kinds,
+    objects_in,
     plain,
     reader,
     to_json,
@@ -172,9 +173,13 @@ def _refuse_naive(event: object, cls: Any) -> None:
 
 
 def _refuse_naive_in(whole: object, path: str) -> None:
-    for place, value in walk(whole, path):
-        if isinstance(value, datetime) and value.utcoffset() is None:
-            raise InvalidMessage(f"{place} {_NAIVE}")
+    if any(map(_is_naive, objects_in(whole))):  # only an error needs the slow paths
+        place = next(place for place, value in walk(whole, path) if _is_naive(value))
+        raise InvalidMessage(f"{place} {_NAIVE}")
+
+
+def _is_naive(value: object) -> bool:
+    return isinstance(value, datetime) and value.utcoffset() is None
 
 
 @cache
@@ -232,7 +237,7 @@ def _problem_of(value: object) -> str | None:
             value.encode()
         except UnicodeEncodeError as error:
             return surrogate(error)
-    if isinstance(value, datetime) and value.utcoffset() is None:
+    if _is_naive(value):
         return _NAIVE
     if not list(parts_of(value)):
         try:

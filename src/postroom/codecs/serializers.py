@@ -1,10 +1,10 @@
 """Encode and decode JSON with msgspec, or with pydantic for pydantic classes."""
 
 import math
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from datetime import date, datetime, time, timedelta
 from decimal import Decimal
-from functools import cache, partial
+from functools import cache, lru_cache, partial
 from pathlib import PurePath
 from types import NoneType
 from typing import Any, Self, get_origin
@@ -205,6 +205,31 @@ def field_names(cls: type) -> Iterable[str]:
             names: Iterable[str] = getattr(cls, listed)
             return names
     return [each.name for each in getattr(cls, "__attrs_attrs__", ())]
+
+
+def objects_in(value: object) -> Iterator[object]:
+    """Yield the value and each part of it once, except text, numbers and None. It is quick."""
+    found = [] if type(value) in _SCALARS else [value]
+    seen: set[int] = set()
+    for part in found:
+        if id(part) not in seen:
+            seen.add(id(part))
+            yield part
+            children = _children_of(type(part))(part)
+            found += [child for child in children if type(child) not in _SCALARS]
+
+
+_SCALARS = frozenset({str, int, float, bool, type(None)})
+
+
+@lru_cache(maxsize=1024)
+def _children_of(cls: Any) -> Callable[[Any], Iterable[object]]:
+    if issubclass(cls, Mapping):
+        return lambda value: (*value.keys(), *value.values())
+    if issubclass(cls, list | tuple | set | frozenset):
+        return iter
+    names = tuple(field_names(cls))
+    return lambda value: [getattr(value, name, None) for name in names]
 
 
 def field_value(event: Any, path: str) -> Any:

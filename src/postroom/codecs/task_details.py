@@ -14,7 +14,7 @@ from zoneinfo import ZoneInfo
 import msgspec
 
 from postroom.codecs.errors import JSON_ERRORS
-from postroom.codecs.serializers import field_names, to_json
+from postroom.codecs.serializers import field_names, objects_in, to_json
 
 _PLAIN = frozenset({str, int, float, bool, type(None)})
 
@@ -22,6 +22,8 @@ _PLAIN = frozenset({str, int, float, bool, type(None)})
 def details_of(value: object, *, is_untyped: bool) -> dict[str, str]:
     """Return a zone or an enum's class by path; raises ValueError for what would be lost."""
     details: dict[str, str] = {}
+    if not any(map(_may_have_details, {type(part) for part in objects_in(value)})):
+        return details
 
     def record(part: Any, path: str) -> object:
         cls = type(part)
@@ -38,6 +40,10 @@ def details_of(value: object, *, is_untyped: bool) -> dict[str, str]:
     with suppress(RecursionError):  # the put refuses a value that contains itself
         _mapped(value, "", record)
     return details
+
+
+def _may_have_details(cls: type) -> bool:
+    return issubclass(cls, datetime | time | Enum) or hasattr(cls, "__sqlmodel_relationships__")
 
 
 def with_details(value: object, details: Mapping[str, str]) -> object:
