@@ -57,6 +57,10 @@ def _handle(size: int) -> str:
     return messages[0].id
 
 
+def _page_case(page: str, size: int) -> str:
+    return f"the page /{page.partition('?')[0]}, {size:,} messages"
+
+
 async def _compare_pages(given: Arguments, engine: Engine, size: int, message_id: str) -> None:
     console = Console(shop.app, authorize=lambda _: User("ada"), allowed_hosts=["localhost"])
     client = httpx.AsyncClient(transport=httpx.ASGITransport(console), base_url="http://localhost")
@@ -70,7 +74,7 @@ async def _compare_pages(given: Arguments, engine: Engine, size: int, message_id
 
     async with shop.app:
         for page in _PAGES:
-            case = f"the page /{page.partition('?')[0]}, {size:,} messages"
+            case = _page_case(page, size)
             await given.compare(case, partial(get, page), "a file, and one count", through_asgi)
 
 
@@ -82,7 +86,8 @@ async def main(given: Arguments) -> None:
     for size in _SIZES:
         commands = (*_COMMANDS, *(_SMALL_ONLY if size == _SIZES[0] else ()))
         cases = {f"postroom {words}, {size:,} messages": words for words in commands}
-        if given.database == "MySQL" or not any(map(given.selects, [*cases, "the page"])):
+        pages = [_page_case(page, size) for page in _PAGES]
+        if given.database == "MySQL" or not any(map(given.selects, [*cases, *pages])):
             continue
         message_id = _handle(size)
         for case, words in cases.items() if given.database == "PostgreSQL" else ():

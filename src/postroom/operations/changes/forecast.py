@@ -14,7 +14,8 @@ from postroom.operations.sources import Database, Sources
 from postroom.store import consumer_of
 
 MAX_FORECAST = 10_000
-"""How many messages a forecast covers, because each takes an inbox lookup."""
+"""How many messages a forecast covers, because it reads their payloads."""
+_PAGE = 200
 NO_INBOX = "its inbox was not found"
 NO_SUBSCRIPTIONS = "its subscriptions are not known"
 _MESSAGE_IDS = (ids.own, ids.native)
@@ -56,11 +57,16 @@ async def forecast(
     """Return the forecast for the first `limit` messages, and at most `MAX_FORECAST`."""
     forecaster = _Forecaster(sources, await sources.inboxes(), await sources.main.store.now())
     left = min(limit, MAX_FORECAST)
+    page: list[Replayed] = []
     async for one in messages:
-        await forecaster.add(one)
+        page.append(one)
         left -= 1
         if not left:
             break
+        if len(page) == _PAGE:
+            await forecaster.add(page)
+            page = []
+    await forecaster.add(page)
     return forecaster.result()
 
 
@@ -77,15 +83,20 @@ class _Forecaster:
         self._counts: dict[str, Counter[str]] = defaultdict(Counter)
         self._reasons: dict[str, set[str]] = defaultdict(set)
 
-    async def add(self, one: Replayed) -> None:
-        """Count the message for each consumer that it concerns, with one lookup per database."""
-        lookups: dict[int, Collection[str]] = {}
-        for name, receives in await self._recipients(one):
+    async def add(self, page: Sequence[Replayed]) -> None:
+        """Count the messages for each consumer that they concern, with one lookup for each."""
+        concerned: dict[str, list[tuple[Replayed, bool | None]]] = defaultdict(list)
+        for one in page:
+            for name, receives in await self._recipients(one):
+                concerned[name].append((one, receives))
+        for name, own in concerned.items():
+            wanted = list({one.message.id for one, _ in own})
             inbox = self._inboxes.get(name)
-            if id(inbox) not in lookups:
-                lookups[id(inbox)] = () if inbox is None else await inbox.handled(one.message.id)
-            handled = name in lookups[id(inbox)]
-            self._counts[name][self._verdict(name, one, handled=handled, receives=receives)] += 1
+            absent = set(wanted if inbox is None else await inbox.unmarked(name, wanted))
+            self._counts[name].update(
+                self._verdict(name, one, handled=one.message.id not in absent, receives=receives)
+                for one, receives in own
+            )
 
     def result(self) -> Sequence[ConsumerForecast]:
         """Return the counts, by consumer."""
