@@ -215,7 +215,8 @@ def objects_in(value: object) -> Iterator[object]:
         if id(part) not in seen:
             seen.add(id(part))
             yield part
-            children = _children_of(type(part))(part)
+            cls: Any = type(part)
+            children = _children_of(cls)(part)
             found += [child for child in children if type(child) not in _SCALARS]
 
 

@@ -58,6 +58,8 @@ NOT_RUN = {
     **dict.fromkeys(("some-held", "sent-if-ready", "delete-if-ready"), "an optional shortcut"),
     **dict.fromkeys(("scheduled-routes", "count-scheduled", "overdue-since"), "in `count-rows`"),
     "insert-plain": "an optional shortcut",
+    "insert-plain-into": "a part of it",
+    "insert-plain-row": "the same",
     "old-before": "the polling store steps through `last-before`",
     "key-range": "needs `where-ranges`",
     "insert-into": "rows are inserted one at a time",

@@ -51,7 +51,7 @@ class SqliteReuse(Forkable):
         """The engine must connect with the factory `ReusableConnection`."""
         super().__init__(engine.url.database or "")
         self._blocks: list[None] = []
-        self._idle: dict[ReusableConnection, bool] = {}
+        self._idle: dict[Any, bool] = {}
         """Whoever removes one owns it; no lock, which a forked child could inherit."""
         event.listen(engine, "checkout", self._check_out)
         event.listen(engine, "checkin", self._check_in)
@@ -76,9 +76,9 @@ class SqliteReuse(Forkable):
 
     def _check_out(self, _connection: object, entry: ConnectionPoolEntry, _proxy: object) -> None:
         notice_fork()
-        connection = entry.info.get(_CONNECTION)
+        connection: Any = entry.info.get(_CONNECTION)
         if connection is None:  # only now, because the application's connect hooks may set pragmas
-            driver = entry.driver_connection
+            driver: Any = entry.driver_connection
             connection = entry.info[_CONNECTION] = getattr(driver, "_conn", driver)  # of aiosqlite
             connection.set_authorizer(partial(_note_change, connection.changes))
         elif not self._idle.pop(connection, False):

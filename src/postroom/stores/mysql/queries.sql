@@ -51,12 +51,18 @@ values;
 -- name: insert
 {insert-into} {insert-row};
 
--- name: insert-plain
--- The usual put, which is faster to parse: one row, no delivery time, and the database's clock.
+-- name: insert-plain-into
+-- The usual put, which is faster to send and to parse: no delivery time, and the database's clock.
 insert into postroom_outbox
     (id, route, lane, version, expires_at, `key`, type, topic, content_type, headers, payload)
-values (unhex(:id), unhex(:route), :lane, :version, :expires_at, unhex(:key), unhex(:type),
-    unhex(:topic), unhex(:content_type), unhex(:headers), unhex(:payload));
+values;
+
+-- name: insert-plain-row
+(unhex(:id), unhex(:route), :lane, :version, :expires_at, unhex(:key), unhex(:type),
+ unhex(:topic), unhex(:content_type), unhex(:headers), unhex(:payload));
+
+-- name: insert-plain
+{insert-plain-into} {insert-plain-row};
 
 -- name: one-row
 id = unhex(:id) and route = unhex(:route);

@@ -23,6 +23,10 @@ from postroom.stores.sql.statements import Values
 _DIGEST = re.compile("[0-9a-f]{64}")
 _INSERT_BYTES = 1_000_000
 """The payload bytes after which the next row starts a new INSERT."""
+_PLAIN_COLUMNS = (
+    *("id", "route", "lane", "version", "expires_at", "key"),
+    *("type", "topic", "content_type", "headers", "payload"),
+)
 
 
 @dataclass(frozen=True, slots=True)
@@ -74,16 +78,17 @@ async def insert(rows: Sequence[Values], caller: Caller) -> int:
     sql = caller.sql
     if any(is_derived(text_of(row["id"])) for row in rows):
         return sum([await _insert_one(caller, row) for row in rows])
-    plain = len(rows) == 1 and caller.now is None and rows[0]["deliver_at"] is None
-    if plain and "insert-plain" in sql:
-        return await caller.change(sql["insert-plain"], rows[0])
+    name = "insert"
+    if "insert-plain" in sql and caller.now is None and all(r["deliver_at"] is None for r in rows):
+        name = "insert-plain"
+        rows = [{column: row[column] for column in _PLAIN_COLUMNS} for row in rows]
     count = 0
     for chunk in _chunks(rows, caller.rows_per_insert):
         if len(chunk) == 1:
-            count += await caller.change(sql["insert"], chunk[0])
+            count += await caller.change(sql[name], chunk[0])
         else:
-            tuples, values = repeated(sql["insert-row"], ", ", chunk)
-            count += await caller.change(f"{sql['insert-into']} {tuples}", values)
+            tuples, values = repeated(sql[f"{name}-row"], ", ", chunk)
+            count += await caller.change(f"{sql[f'{name}-into']} {tuples}", values)
     return count
 
 

@@ -88,7 +88,8 @@ class WritingTests(StoreHooks):
             deliver_at=now + timedelta(days=400, microseconds=1),
             expires_at=now + timedelta(days=800, microseconds=999_999),
         )
-        bare = Message(id="bare", type="t", payload=b"")
+        text = type("Text", (str,), {})  # as Django's SafeString
+        bare = Message(id="bare", type="t", payload=b"", key=text('"\\u0000\n'))
 
         await stage.put(full, bare)
 
