@@ -117,9 +117,9 @@ def _fits(value: object, kind: Any, of: tuple[Any, ...]) -> bool:
     return not isinstance(kind, type) or _is_instance(value, kind)
 
 
-def _is_instance(value: object, kind: type) -> bool:
+def _is_instance(value: Any, kind: Any) -> bool:
     if is_protocol(kind):  # `isinstance` takes a millisecond for the members of a store
-        return all(hasattr(value, name) for name in _members_not_in(type(value), kind))
+        return all(hasattr(value, name) for name in _members_not_in(value.__class__, kind))
     return isinstance(value, kind)
 
 
