@@ -4,6 +4,7 @@ import asyncio
 import sqlite3
 from collections.abc import Awaitable, Callable, Mapping
 from contextlib import closing
+from datetime import timedelta
 from pathlib import Path
 from types import SimpleNamespace
 from typing import Any, cast
@@ -20,6 +21,7 @@ from postroom.consumer.result import AttemptOutcome, Failed, Result
 from postroom.message import Message
 from postroom.store.statement import Statement
 from postroom.stores.sqlite import SqliteStore
+from tests.support.waiting import until
 
 Work = Callable[[], Awaitable[AttemptOutcome]]
 
@@ -43,8 +45,9 @@ async def life(tmp_path: Path) -> Any:
             connection.execute("begin")
             return run(connection, statement)
 
-    def begin() -> CrashLoopGuard:
+    def begin(lease=0) -> CrashLoopGuard:
         declared = SimpleNamespace(name="billing", store=store, starts=3, handlers=Handlers())
+        declared.lease, declared.concurrency = timedelta(seconds=lease), 8
         database = SimpleNamespace(write=write, stopping=False)
         return CrashLoopGuard(cast("Any", declared), cast("Any", database))
 
@@ -168,3 +171,24 @@ async def test_a_redelivered_duplicate_of_a_success_runs_beside_other_messages(l
     await attempt_with(guard, "a", note_turn)
 
     assert taken == [turns.Turn.SHARED]
+
+
+async def test_workers_that_are_killed_young_use_up_no_start(life):
+    starts = []
+
+    async def run_until_killed():
+        starts.append(1)
+        await asyncio.Future()
+
+    for number in range(1, 7):
+        guard = life(lease=3600)
+        attempt = asyncio.ensure_future(attempt_with(guard, "long", run_until_killed))
+        await until(lambda number=number: len(starts) >= min(number, 2))
+        if number > 2:
+            assert await attempt_with(guard, f"other {number}", done) is Result.DONE
+        attempt.cancel()
+        await asyncio.wait([attempt])
+        assert attempt.cancelled()
+
+    assert len(starts) == 2
+    assert await attempt_with(life(), "long", done) is Result.DONE

@@ -11,6 +11,9 @@ Most counted messages were only prefetched, so their first start runs concurrent
 batch. A count that was never reset is evidence of a crash, and only such messages take turns,
 during which no other handler runs.
 
+A worker that is killed from outside again and again would use up the starts of any message that
+takes a while. So the last start waits until its worker has run for two leases.
+
 For example, a worker runs eight calls, and one of them uses all memory. The first start writes
 nothing. The second worker sees the expired lease, commits a start count and runs the calls
 together, and perhaps five finish. The third finds that count, and runs the other three one at a
@@ -26,13 +29,15 @@ second, or for ten seconds at its last allowed start.
 """
 
 import asyncio
+import time
 from collections.abc import Awaitable, Callable, Iterator, Mapping
 from contextlib import suppress
 
 from postroom._internal.cache import BoundedCache
-from postroom.consumer.attempts.admission import Admission
+from postroom.consumer.attempts.admission import Admission, NotAdmittedError
 from postroom.consumer.attempts.request import Attempt
 from postroom.consumer.attempts.turns import Turn, Turns, process_turns
+from postroom.consumer.concurrency import orders_keyless
 from postroom.consumer.failures import LeaseLostError, pause_reason
 from postroom.consumer.options import ConsumerOptions
 from postroom.consumer.result import (
@@ -48,6 +53,8 @@ from postroom.errors import HandlerNeverEnded
 
 _CLOSE_TIMEOUT = 2.0
 _FIRST_ATTEMPT = 1
+_STABLE_LEASES = 2
+_RECHECK = 0.1
 _RESET = 0
 """No attempt has this number, so recording a start for it resets the message's count."""
 
@@ -62,6 +69,8 @@ class CrashLoopGuard:
         self._handlers = options.handlers
         self._max_starts = options.starts
         self._database = database
+        self._orders_keyless = orders_keyless(options)
+        self._stable_at = time.monotonic() + _STABLE_LEASES * options.lease.total_seconds()
         self._process_turns = process_turns()
         # With one start, every redelivery takes a turn, which must not stop all other messages.
         self._turns = Turns() if options.starts == 1 else self._process_turns
@@ -96,6 +105,8 @@ class CrashLoopGuard:
             self._ended.add(name)
         for turn, most in self._allowed_turns(attempt.after_crash):
             attempt.awaits_turn = True
+            if turn is Turn.ALONE and most > 1:  # with one start, a redelivery shows no crash
+                await self._wait_until_stable(attempt)
             await self._turns.take(attempt, turn, attempt.admission)
             attempt.awaits_turn = False
             try:
@@ -116,6 +127,19 @@ class CrashLoopGuard:
                 "(frozen, or a coroutine blocked the event loop)"
             )
         )
+
+    async def _wait_until_stable(self, attempt: Attempt) -> None:
+        admission = attempt.admission
+
+        async def wait() -> None:
+            while time.monotonic() < self._stable_at and admission.is_open():  # noqa: ASYNC110
+                await asyncio.sleep(_RECHECK)
+
+        if time.monotonic() < self._stable_at:
+            keeps_slot = self._orders_keyless and attempt.message.key is None
+            await (wait() if keeps_slot else admission.wait_without_slot(wait))
+            if not admission.is_open():
+                raise NotAdmittedError
 
     async def reset(self, attempt: Attempt, outcome: AttemptOutcome) -> None:
         """Take back the counted start of an attempt that has ended.
