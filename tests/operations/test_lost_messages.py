@@ -330,3 +330,22 @@ async def test_a_loss_in_a_backlog_is_counted_but_not_guessed(shop):
     await shop.operations.repair(await shop.operations.reconcile()).apply(actor="ada")
     await shop.handle(4, and_others={2})
     assert sorted(shop.billed) == [0, 1, 2, 3, 4, 5]
+
+
+@pytest.mark.parametrize("later", [(), (3,)])
+async def test_a_repair_repeats_nothing_after_the_inbox_was_emptied(shop, later):
+    await shop.handle(1)
+    await shop.check()
+    await shop.handle(2)
+    with shop.app.begin() as session:
+        session.connection().exec_driver_sql("delete from postroom_inbox")
+    await shop.handle(*later)
+    await shop.check()
+
+    report = await shop.operations.reconcile()
+    await shop.operations.repair(report).apply(actor="ada")
+    await shop.handle(4)
+
+    assert (report.missing, report.consumers[0].unknown) == (0, 3)
+    assert "deleted without a prune" in str(report.warnings)
+    assert shop.billed == [0, 1, 2, *later, 4]

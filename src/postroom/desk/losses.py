@@ -7,12 +7,12 @@ meant for it, or are recorded as lost. Later ones may still be on their way.
 from collections import Counter
 from collections.abc import AsyncIterator, Callable, Mapping, Sequence
 from dataclasses import dataclass, field, replace
-from datetime import datetime
+from datetime import datetime, timedelta
 
-from postroom._internal.clock import nearest_moment, to_micros
+from postroom._internal.clock import nearest_moment, span_micros, to_micros
 from postroom.message import State
 from postroom.store import Query, Store, consumer_of, inbox_route
-from postroom.store.consumers import consumer_record
+from postroom.store.consumers import INBOX_PRECISION, consumer_record
 from postroom.store.reconciling import LossCheck, SentRow
 
 _PAGE = 2000
@@ -104,6 +104,25 @@ class Ledger:
         """Return how far the consumer was checked."""
         checks = await self.outbox.loss_checks()
         return next((check for check in checks if check.consumer == self.consumer), None)
+
+    async def ids_deleted_before(self, pruned_before: int) -> int | None:
+        """Return the time of the oldest inbox row, if older ones were deleted without a prune.
+
+        A restore of a database that holds the outbox too would have set the check back as well.
+        """
+        check = await self.check()
+        if check is None or check.checked_until is None or not check.shares_database:
+            return None
+        inboxes = await self.inbox.inboxes(window=timedelta(days=1))
+        times = [inbox.first_at for inbox in inboxes if inbox.consumer == self.consumer]
+        oldest = to_micros(min(times, default=await self.inbox.now()))
+        lost = {row.seq async for page in self.lost() for row in page}
+        until = min(oldest, check.checked_until)
+        async for page, _ in sent_pages(self.outbox, pruned_before, until):
+            arrived = [row for row in page if row.seq not in lost and not consumer_of(row.route)]
+            if await self.owed(arrived):
+                return oldest + span_micros(INBOX_PRECISION)
+        return None
 
     async def end(self) -> None:
         """Stop checking a retired consumer, and let prunes delete what it has lost."""

@@ -35,6 +35,10 @@ _CONNECTOR_LAG = timedelta(minutes=5)
 """A row of an external route is sent from its put, so it counts as in flight for this long."""
 _RETRY_LAG = timedelta(minutes=5)
 _EXPECTED, _NOT_SUBSCRIBED = "expected", "not_subscribed"
+_IDS_DELETED = (
+    "it had handled older messages, whose inbox rows were deleted without a prune, so a repair "
+    "could repeat effects; restore those rows from a backup"
+)
 _DOWN = "its database cannot be used"
 
 
@@ -278,7 +282,8 @@ class Account:
         )
         problem = None
         await self._recheck()
-        async for lost in Ledger(self._sources.main.store, self._home.store, self.name).lost():
+        ledger = Ledger(self._sources.main.store, self._home.store, self.name)
+        async for lost in ledger.lost():
             self.candidates.note_lost(lost)
         if self.candidates and broker is not None:
             problem = "its broker is unreachable"
@@ -295,6 +300,8 @@ class Account:
         # After the lookups, so that it covers a prune that ran beside them.
         pruned_before = await self._histories[0].pruned_before(self._sources, self._consumer)
         self._unknown["their ids may be pruned"] += candidates.remove_due_before(pruned_before)
+        if candidates and (deleted_before := await ledger.ids_deleted_before(pruned_before)):
+            self._unknown[_IDS_DELETED] += candidates.remove_all_due_before(deleted_before)
         counts["expired"] += candidates.remove_expired(to_micros(self._now))
         await self._leave_out_unsubscribed()
         if problem is not None:

@@ -121,6 +121,10 @@ class Candidates:
         sql = "delete from candidate where due_at < ? and not is_lost"
         return self._removed(self._file.execute(sql, [moment]))
 
+    def remove_all_due_before(self, moment: int) -> int:
+        """Like `remove_due_before`, but also those that seemed lost."""
+        return self._removed(self._file.execute("delete from candidate where due_at < ?", [moment]))
+
     def remove_expired(self, now: int) -> int:
         """Remove those that have expired."""
         sql = "delete from candidate where expires_at <= ?"
