@@ -19,6 +19,7 @@ from postroom.codecs.foreign import (
     candidates,
     may_be_json,
     plain_json,
+    require_decodable_size,
     takes_envelope,
     without_lone_surrogates,
     without_rounding,
@@ -85,6 +86,7 @@ def decode_event[T](message: Message, cls: type[T], max_bytes: int, *, exact: bo
             "bytes, or give its class a codec"
         )
     try:
+        require_decodable_size(message, max_bytes)
         if codec is not None and (codec.decode is not None or not codec.is_json):
             return _read_with_codec(codec, message, cls, revisions, exact=exact)
         payload = message.payload

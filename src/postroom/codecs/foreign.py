@@ -21,6 +21,7 @@ from msgspec import inspect as types
 from postroom.codecs.errors import JSON_ERRORS
 from postroom.message import Limits, Message
 
+_MAX_DECODED = 64 * 2**20
 MAX_DECOMPRESSED = Limits().max_payload_bytes
 CONTENT_ENCODING = "content-encoding"
 _UNSPECIFIC = {"text/plain", "application/octet-stream"}
@@ -84,8 +85,19 @@ def charset(name: str) -> str:
     return found
 
 
+def require_decodable_size(message: Message, max_bytes: int) -> None:
+    """Raise ValueError for a payload whose decoding would take many times its size in memory."""
+    size, limit = len(message.payload), max(max_bytes, _MAX_DECODED)
+    if size > limit:
+        raise ValueError(
+            f"the payload has {size} bytes, and at most {limit} are decoded; "
+            "raise limits.max_payload_bytes, or handle it with into=bytes"
+        )
+
+
 def plain_json(message: Message, max_bytes: int) -> bytes:
     """Return the payload decompressed and in UTF-8. Raises ValueError with the cause."""
+    require_decodable_size(message, max_bytes)
     payload = message.payload
     if payload.startswith(b'{"') and payload.isascii():
         return payload
