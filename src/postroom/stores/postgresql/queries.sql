@@ -55,17 +55,6 @@ values
      cast(:expires_at as bigint), cast(:key as text), cast(:type as text), cast(:topic as text),
      cast(:content_type as text), cast(:headers as text), cast(:payload as bytea));
 
--- name: new-rows-of-put
-rows from (
-    json_to_recordset(cast(cast(:rows as text) as json)) as (
-        id text, route text, lane smallint, version bigint, deliver_at bigint, expires_at bigint,
-        key text, type text, topic text, content_type text, headers text, external boolean
-    ),
-    unnest(cast(:payloads as bytea[]))
-) with ordinality as new
-    (id, route, lane, version, deliver_at, expires_at, key, type, topic, content_type,
-     headers, external, payload, place);
-
 -- name: insert-many
 insert into postroom_outbox
     (id, route, lane, state, version, due_at, deliver_at, expires_at, created_at,
@@ -78,7 +67,15 @@ select
     new.deliver_at, new.expires_at, clock.now,
     new.key, new.type, new.topic, new.content_type, new.headers, new.payload
 from (select {now} + {wake} as now) as clock,
-    {new-rows-of-put}
+    unnest(
+        cast(:ids as text[]), cast(:routes as text[]), cast(:lanes as smallint[]),
+        cast(:versions as bigint[]), cast(:deliver_ats as bigint[]),
+        cast(:expires_ats as bigint[]), cast(:keys as text[]), cast(:types as text[]),
+        cast(:topics as text[]), cast(:content_types as text[]), cast(:headers as text[]),
+        cast(:payloads as bytea[])
+    ) with ordinality as new
+        (id, route, lane, version, deliver_at, expires_at, key, type, topic, content_type,
+         headers, payload, place)
 order by new.place;
 
 -- name: overdue
@@ -1449,9 +1446,17 @@ select
     new.headers, new.payload
 from (
     select {put-position},
-        {now} + case when cast(:wakes as boolean) then {wake} else 0 end
+        {now} + case when false = any (cast(:externals as boolean[])) then {wake} else 0 end
 ) as clock (log_position, now),
-    {new-rows-of-put}
+    unnest(
+        cast(:ids as text[]), cast(:routes as text[]), cast(:lanes as smallint[]),
+        cast(:versions as bigint[]), cast(:deliver_ats as bigint[]),
+        cast(:expires_ats as bigint[]), cast(:keys as text[]), cast(:types as text[]),
+        cast(:topics as text[]), cast(:content_types as text[]), cast(:headers as text[]),
+        cast(:payloads as bytea[]), cast(:externals as boolean[])
+    ) with ordinality as new
+        (id, route, lane, version, deliver_at, expires_at, key, type, topic, content_type,
+         headers, payload, external, place)
 order by new.place;
 
 -- name: replication-source

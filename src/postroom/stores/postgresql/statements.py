@@ -3,14 +3,28 @@
 import os
 import random
 from collections.abc import Collection, Mapping, Sequence
-from typing import Any
-
-import msgspec
 
 from postroom.store import Addressed
 from postroom.store.statement import Statement
 from postroom.stores.rows import columns_of, new_row
 from postroom.stores.sql.statements import Values
+
+_ARRAYS = {
+    "ids": "id",
+    "routes": "route",
+    "lanes": "lane",
+    "versions": "version",
+    "deliver_ats": "deliver_at",
+    "expires_ats": "expires_at",
+    "keys": "key",
+    "types": "type",
+    "topics": "topic",
+    "content_types": "content_type",
+    "headers": "headers",
+    "payloads": "payload",
+}
+"""Maps each array parameter of the multi-row insert to the column that it fills."""
+
 
 _MARKS = {"mark", "mark-behind"}
 _SECOND = 1_000_000
@@ -28,26 +42,18 @@ def insert(sql: Mapping[str, str], messages: Sequence[Addressed], now: int | Non
         return Statement(sql["insert-one"], rows, "insert")
     if not rows:
         return Statement(sql["insert-many"], [], "insert")
-    return Statement(sql["insert-many"], [{**_packed(rows), "now": now}], "insert")
+    many = {name: [row[column] for row in rows] for name, column in _ARRAYS.items()}
+    return Statement(sql["insert-many"], [{**many, "now": now}], "insert")
 
 
 def insert_external(
     sql: Mapping[str, str], messages: Sequence[Addressed], routes: Collection[str], now: int | None
 ) -> Statement:
     """Return one statement for all rows, in which those of these routes are sent and marked."""
-    rows = [{**new_row(message, 0), "external": message.route in routes} for message in messages]
-    wakes = not all(row["external"] for row in rows)
-    return Statement(
-        sql["insert-external"], [{**_packed(rows), "wakes": wakes, "now": now}], "insert"
-    )
-
-
-def _packed(rows: Sequence[Values]) -> dict[str, Any]:
-    """Return all columns but the payload as one JSON text, since psycopg encodes arrays slowly."""
-    others = [{**row, "payload": None} for row in rows]
-    # The hook gets instances of subclasses of `str`.
-    text = msgspec.json.encode(others, enc_hook=lambda value: str.encode(value).decode()).decode()
-    return {"rows": text, "payloads": [row["payload"] for row in rows]}
+    rows = [new_row(message, 0) for message in messages]
+    many = {name: [row[column] for row in rows] for name, column in _ARRAYS.items()}
+    many["externals"] = [message.route in routes for message in messages]
+    return Statement(sql["insert-external"], [{**many, "now": now}], "insert")
 
 
 def statement(
