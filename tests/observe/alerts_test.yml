@@ -132,7 +132,7 @@ tests:
         exp_alerts: &not_monitored
           - exp_labels: {severity: critical}
             exp_annotations:
-              summary: No process can read the outbox, so other alerts cannot fire
+              summary: No process can use the outbox, so other alerts cannot fire
               command: postroom doctor
               runbook: guides/runbook.md#postroomnotmonitored
       - {eval_time: 7m, alertname: PostroomNotMonitored}
@@ -330,6 +330,6 @@ tests:
         exp_alerts:
           - exp_labels: {severity: critical, outbox: shop}
             exp_annotations:
-              summary: "No process can read the outbox, so other alerts cannot fire"
+              summary: "No process can use the outbox, so other alerts cannot fire"
               command: postroom doctor
               runbook: guides/runbook.md#postroomnotmonitored

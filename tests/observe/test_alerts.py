@@ -16,7 +16,6 @@ ALERT_OF_CODE = dict(re.findall(r"^\| `(\w+)` \| \[(Postroom\w+)\]", REFERENCE, 
 OWN_GAUGES = {
     "broker_down": ("postroom_broker_up", 0),
     "connector_down": ("postroom_connector_up", 0),
-    "database_down": ("postroom_database_up", 0),
     "dead_letters": ("postroom_dead_letters", 1),
 }
 """The problems whose rule reads a gauge with the same meaning, and its value during the problem."""

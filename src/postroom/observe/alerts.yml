@@ -312,6 +312,7 @@ groups:
         # The second part finds an outbox whose whole job has left the targets in the last hour.
         expr: |
           max by (outbox, consumer) (postroom_database_up) == 0
+          or max by (outbox, consumer) (postroom_problems{code="database_down"})
           or (
             max by (outbox) (
               max_over_time(postroom_database_up[1h])
@@ -324,7 +325,7 @@ groups:
         labels:
           severity: critical
         annotations:
-          summary: "No process can read the {{ with $labels.consumer }}database of {{ . }}{{ else }}outbox{{ end }}, so other alerts cannot fire"
+          summary: "No process can use the {{ with $labels.consumer }}database of {{ . }}{{ else }}outbox{{ end }}, so other alerts cannot fire"
           command: postroom doctor
           runbook: guides/runbook.md#postroomnotmonitored
 
