@@ -1,6 +1,7 @@
 """Checks of a consumer: its subscription and its transactions."""
 
 import asyncio
+import sqlite3
 import sys
 from collections.abc import AsyncIterator, Collection
 from contextlib import closing, suppress
@@ -13,6 +14,7 @@ from postroom.checks.broker import broker_retention
 from postroom.checks.finding import Finding, from_driver
 from postroom.checks.store import old_dead
 from postroom.connections.failures.outages import disk_full, outage
+from postroom.connections.sqlite import sqlite3_transactions
 from postroom.consumer import Consumer
 from postroom.consumer.failures import reason_without_sql
 from postroom.consumer.receiving.checks import refusals, unsupported_names
@@ -25,14 +27,16 @@ from postroom.consumer.transactions.checks import (
 )
 from postroom.consumer.transactions.commit_check import CommitCheck
 from postroom.consumer.transactions.executor import Executor
+from postroom.drivers import file_of
 from postroom.errors import NoTransaction, PostroomError, StoreError, StoreUnavailable
 from postroom.events import Committed, Event
 from postroom.events.observers import Observers
 from postroom.settings import Retention
-from postroom.store import inbox_route
+from postroom.store import Store, inbox_route
 
 SETTLED = timedelta(seconds=30)
 """How long an inbox row counts as recent."""
+_LOCK_SECONDS = 3.0
 _FIX_DISK = "free space on the disk of the database of its `begin`"
 
 
@@ -78,6 +82,23 @@ def _fix_outage(reason: str) -> str:
         return "end the transaction of the program that has the lock"
     action = "allow writes in" if "read-only" in reason else "start"
     return f"{action} the database of its `begin`, or correct the URL there"
+
+
+async def write_lock(store: Store) -> Finding | None:
+    """Report a locked SQLite file, for which each consumer's probe would wait much longer."""
+    if (path := file_of(store)) is None:
+        return None
+
+    def lock() -> None:
+        with closing(sqlite3_transactions(path, timeout=_LOCK_SECONDS)) as begin, begin():
+            pass
+
+    try:
+        await asyncio.to_thread(lock)
+    except sqlite3.Error as error:
+        if "is locked" in (reason := outage(error) or ""):  # the probes explain any other error
+            return Finding(about="store", problem=reason, fix=_fix_outage(reason))
+    return None
 
 
 async def database_mismatch(consumer: Consumer) -> Finding | None:

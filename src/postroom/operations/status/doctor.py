@@ -392,7 +392,9 @@ class Checker:
             yield store_checks.replication(connector)
         inboxes = await store.inboxes(window=consumer_checks.SETTLED)
         introduce(postroom, (inbox.consumer for inbox in inboxes))
-        for consumer in consumers if self._probe else ():
+        lock = await consumer_checks.write_lock(store) if self._probe and consumers else None
+        yield lock
+        for consumer in consumers if self._probe and not lock else ():
             mismatch = await consumer_checks.database_mismatch(consumer)
             yield mismatch or await consumer_checks.missing_commit(consumer)
 

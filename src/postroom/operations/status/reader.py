@@ -17,7 +17,7 @@ from postroom.app import Postroom
 from postroom.app.wiring import resources_of
 from postroom.broker import HasBacklog, HasDeadLetters, QueueStatus
 from postroom.checks.broker import missing_broker, needs_broker, uses_default_broker
-from postroom.checks.consumer import database_mismatch
+from postroom.checks.consumer import database_mismatch, write_lock
 from postroom.checks.finding import Finding
 from postroom.checks.store import replication_status, server_findings
 from postroom.consumer import Consumer
@@ -347,11 +347,16 @@ class StatusReader:
         introduce(postroom, names)
         # On SQLite, a probe would wait for a running handler's write lock, and report an outage.
         is_locked = store.name == "sqlite" and bool(running_messages(workers))
-        probes = [
-            await self._probe(postroom, consumer)
+        unprobed = [
+            consumer
             for consumer in (self._given(postroom) if self.probe and not is_locked else ())
             if sources.inbox(consumer.name) is database
+            if not any(pair[0] is postroom and pair[1] is consumer for pair in self.probed)
         ]
+        if unprobed and (lock := await write_lock(store)):
+            probes: list[StatusFinding | None] = [with_code(ProblemCode.NO_WORKER, lock)]
+        else:
+            probes = [await self._probe(postroom, consumer) for consumer in unprobed]
         unsafe = [
             with_code(ProblemCode.DATABASE_UNSAFE, replace(finding, consumer=database.owner))
             async for finding in server_findings(store, "store" if is_main else database.title)
@@ -425,8 +430,6 @@ class StatusReader:
 
         A monitor only reads, and does not test it. It sees the result: no worker can start.
         """
-        if any(outbox is postroom and consumer is given for outbox, consumer in self.probed):
-            return None
         try:
             (consumer,) = for_outbox(postroom, [given])
         except Exception as error:  # noqa: BLE001 - `begin_for` is the application's code
