@@ -133,6 +133,36 @@ def begin_migration(system):
     connection.execute(text("alter table ledger add column note text"))
 
 
+def lock_inbox(system):
+    connection = system.connect(connect_args={"application_name": "alembic"})
+    system.callback(connection.invalidate)
+    connection.execute(text("lock table postroom_inbox"))
+
+
+def prepare_transaction(system):
+    """Lock the ledger in a prepared transaction, while an older one is open and blocks nobody."""
+    older = system.connect()
+    system.callback(older.invalidate)
+    older.execute(text("insert into ticks values ('')"))
+    system.sql("begin; lock table ledger; prepare transaction 'payment'")
+
+
+def set_read_only(value):
+    def change(system):
+        system.sql(f"alter system set default_transaction_read_only = {value}")
+        system.sql("select pg_reload_conf()")
+
+    return change
+
+
+def fill_disk_of_ledger(system):
+    system.sql(
+        "create function no_space() returns trigger language plpgsql as "
+        "$$ begin raise 'could not extend file' using errcode = 'disk_full'; end $$"
+    )
+    system.sql("create trigger no_space before insert on ledger execute function no_space()")
+
+
 def set_sequence(value):
     return sql(f"select setval(pg_get_serial_sequence('postroom_outbox', 'seq'), {value})")
 

@@ -144,6 +144,7 @@ class System(ExitStack):
         self.callback(shutil.rmtree, home, ignore_errors=True)
         # Without a timeout, a connector that hangs stays connected however long its drill takes.
         settings = {"wal_level": "logical", "fsync": "off", "wal_sender_timeout": "0"}
+        settings["max_prepared_transactions"] = "1"
         return self._own(postgresql, "PostgreSQL", home=home, settings=settings)
 
     def _broker(self):

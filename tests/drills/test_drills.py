@@ -245,6 +245,15 @@ DRILLS = [
     ),
     Drill(
         "PostroomConsumerStalled",
+        "prepared transaction holds a lock",
+        setup=Setup(database="own postgresql"),
+        incident=[do.prepare_transaction, do.put()],
+        codes=["consumer_stalled"],
+        finding="billing is stalled: .* held by the prepared transaction 'payment'",
+        remedy=[by_hand("to its transaction manager", do.sql("commit prepared 'payment'"))],
+    ),
+    Drill(
+        "PostroomConsumerStalled",
         "one message keeps pausing",
         incident=[
             do.fault("unavailable", "a"),
@@ -269,6 +278,16 @@ DRILLS = [
         codes=["consumer_paused"],
         finding="consumer billing: paused by an outage, because .*the payment service is down",
         remedy=[by_hand("Restore what the error names", do.fix)],
+    ),
+    Drill(
+        "PostroomConsumerPaused",
+        "disk under one table is full",
+        setup=Setup(database="postgresql"),
+        incident=[do.fill_disk_of_ledger, do.put()],
+        codes=["consumer_paused"],
+        finding="consumer billing: paused by an outage, because the disk of the database is full",
+        remedy=[by_hand("Restore what the error names", do.sql("drop trigger no_space on ledger"))],
+        simulated="a trigger raises the error of a full disk",
     ),
     Drill(
         "PostroomMessagesRefused",
@@ -471,6 +490,25 @@ DRILLS = [
     ),
     Drill(
         "PostroomNotMonitored",
+        "migration locks the inbox",
+        setup=Setup(database="postgresql"),
+        incident=[do.lock_inbox, do.put()],
+        codes=["database_down"],
+        finding=r"held by session \d+ \(application alembic",
+        remedy=[by_hand("the session that locks Postroom's tables", printed_sql)],
+    ),
+    Drill(
+        "PostroomNotMonitored",
+        "database is read-only",
+        setup=Setup(database="own postgresql", processes=APART),
+        before=SENT_WITHOUT_CONSUMER,
+        incident=[do.set_read_only("on"), do.start("consume")],
+        codes=["database_down"],
+        finding="read-only",
+        remedy=[by_hand("allow writes again", do.set_read_only("off"))],
+    ),
+    Drill(
+        "PostroomNotMonitored",
         "only target stops",
         incident=[do.stop("monitor")],
         remedy=[runbook("monitor")],
@@ -522,7 +560,7 @@ def case_of(drill):
 def series_of(code):
     """Without its database, an outbox has no other gauge."""
     if code == "database_down":
-        return "postroom_database_up == 0"
+        return f'postroom_database_up == 0 or postroom_problems{{code="{code}"}}'
     return f'postroom_problems{{code="{code}"}}'
 
 

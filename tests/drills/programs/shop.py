@@ -46,6 +46,9 @@ def bill(order, context):
         os._exit(1)
     while has_fault("hang", order):
         time.sleep(0.05)
+    while has_fault("progress", order):
+        context.report_progress("still working")
+        time.sleep(1)
     context.connection.execute(_INSERT, order)
 
 
