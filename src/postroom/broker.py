@@ -582,6 +582,9 @@ class BaseBroker(_Required):
         """Return the topics or streams that retain these topics' messages without an age limit."""
         return ()
 
+    async def trim(self, age: timedelta) -> None:
+        """Delete older messages that every group has finished, if the broker never would."""
+
     async def compacted(self, topics: Sequence[str]) -> Sequence[str]:
         """Return those of these topics that keep only the newest message of each key."""
         return ()

@@ -14,7 +14,7 @@ from postroom.app.move_gate import MoveGate
 from postroom.app.no_broker import NoBroker
 from postroom.app.resources import Resources
 from postroom.app.standby import Standby
-from postroom.broker import Broker
+from postroom.broker import Broker, with_defaults
 from postroom.checks.broker import (
     missing_broker,
     needs_broker,
@@ -26,7 +26,7 @@ from postroom.checks.finding import Finding
 from postroom.checks.store import server_findings
 from postroom.consumer import Consumer
 from postroom.consumer.derived import is_local
-from postroom.errors import StoreError, StoreUnavailable
+from postroom.errors import BrokerError, StoreError, StoreUnavailable
 from postroom.outbox.writer import put_count
 from postroom.policies.route import DEFAULT_BROKER
 from postroom.process.replacement import effective_grace, replaceable
@@ -165,6 +165,14 @@ class Runner:
                 else:
                     fix = "it is retried in an hour; check the relay's grants if it fails again"
                 self._resources.warn(Finding(about="pruning", problem=error.reason, fix=fix))
+            for broker in self._resources.brokers.values() if self._resources.owns_brokers else ():
+                try:
+                    await with_defaults(broker).trim(retention.inbox)
+                except BrokerError as error:
+                    fix = (
+                        "it is retried in an hour; check the relay's permissions if it fails again"
+                    )
+                    self._resources.warn(Finding(about="trimming", problem=error.reason, fix=fix))
             await asyncio.sleep(_HOUR)
 
     def require_broker(self, consumer: Consumer, broker: Broker | None) -> None:

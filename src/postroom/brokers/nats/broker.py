@@ -47,7 +47,7 @@ from postroom.brokers.client import (
 from postroom.brokers.destinations import example_name, topics_by_name
 from postroom.brokers.mapping import invalid_unicode, too_large
 from postroom.brokers.membership import MemberStore, NoMemberStore
-from postroom.brokers.nats import admin, diagnostics, layout, sampling, topology
+from postroom.brokers.nats import admin, diagnostics, layout, sampling, topology, trimming
 from postroom.brokers.nats.client import Client, PublishingClient
 from postroom.brokers.nats.connection import NotPermitted, Options
 from postroom.brokers.nats.destinations import NamedStream
@@ -531,6 +531,11 @@ class NatsBroker(HasTopology, HasDeadLetters, UsesExisting):
         """Return the consumed streams that keep acknowledged messages, and have no `max_age`."""
         retaining = [config for config in await self._consumed() if config["retention"] == "limits"]
         return sorted({config["name"] for config in retaining if not config.get("max_age")})
+
+    async def trim(self, age: timedelta) -> None:
+        """Delete the older messages of Postroom's stream that all its consumers have finished."""
+        if self._uses_own_stream:
+            await trimming.trim(await self._consuming().api(), self._names.stream, age)
 
     async def _consumed(self) -> list[Mapping[str, Any]]:
         """Return the configurations of the streams that the known groups read."""

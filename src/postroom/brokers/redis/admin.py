@@ -2,7 +2,7 @@
 
 from collections.abc import AsyncIterator, Collection, Sequence
 from dataclasses import replace
-from datetime import datetime
+from datetime import datetime, timedelta
 from typing import Any
 
 from redis.exceptions import ResponseError
@@ -185,6 +185,22 @@ class Admin:
                     )
         limit = await self._client.call("XLEN", self._names.dead(group))
         return done + await self.discard(group, None, limit, topics)
+
+    async def trim(self, age: timedelta) -> None:
+        """Delete the older entries before the first that a group has not read or acknowledged."""
+        seconds, _ = await self._client.call("TIME")
+        cutoff = b"%d-0" % max((int(seconds) - age.total_seconds()) * 1000, 0)
+        for topic, layout in (await self._layouts.read(await self.topics())).items():
+            for names in self._names.split(layout.partitions):
+                stream, kept = names.stream(topic), [cutoff]
+                groups = await self._groups_of(names, topic)
+                for group in groups:
+                    # Afterwards, so that an entry that is read meanwhile is in one of the two.
+                    count, first, *_ = await self._client.call("XPENDING", stream, group[b"name"])
+                    kept += [group[b"last-delivered-id"], *([first] if count else [])]
+                if groups:
+                    first_kept = min(kept, key=lambda entry: [*map(int, entry.split(b"-"))])
+                    await self._client.call("XTRIM", stream, "MINID", first_kept)
 
     async def is_untrimmed(self, stream: bytes) -> bool:
         """Return whether the stream exists, and is not known to have lost an entry."""

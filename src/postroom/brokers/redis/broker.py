@@ -318,6 +318,10 @@ class RedisBroker(HasTopology, HasDeadLetters, UsesExisting):
         admin = self._admin()
         return [name for name in sorted(streams) if await admin.is_untrimmed(name.encode())]
 
+    async def trim(self, age: timedelta) -> None:
+        """Delete the older entries of Postroom's streams that all their groups have finished."""
+        await self._admin().trim(age)
+
     def subscribe(
         self, topics: Sequence[str], *, group: str, prefetch: int
     ) -> AbstractAsyncContextManager[AsyncIterator[Delivery]]:

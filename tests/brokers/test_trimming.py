@@ -1,0 +1,78 @@
+"""Automatic retention deletes a stream's old messages, but none that a group still needs."""
+
+from datetime import timedelta
+
+from postroom import Postroom, Settings
+from postroom.brokers.memory import MemoryBroker
+from postroom.errors import BrokerUnavailable
+from postroom.events import Warned
+from postroom.settings import Retention
+from tests.brokers.test_gaps import nats, partitions, streams
+from tests.support.waiting import until
+
+__all__ = ["nats", "partitions", "streams"]
+
+ANY_AGE = timedelta(minutes=-1)
+
+
+async def kept(shop):
+    samples = await shop.broker.sample([shop.topic], group="billing", limit=100)
+    return {sample.message.id for sample in samples}
+
+
+async def acknowledge(shop, group, ids):
+    """Receive until these ids are acknowledged; other deliveries go back to the broker."""
+    waiting = set(ids)
+    async with shop.broker.subscribe([shop.topic], group=group, prefetch=100) as deliveries:
+        while waiting:
+            delivery = await anext(deliveries)
+            if delivery.message.id in waiting:
+                waiting.remove(delivery.message.id)
+                await delivery.ack()
+
+
+async def check_trimming(shop):
+    await shop.broker.apply_topology({"audit": [shop.topic]})
+    finished, unacknowledged = await shop.send(12), await shop.send(2)
+    await acknowledge(shop, "billing", finished)
+    unread = await shop.send(2)
+
+    await shop.broker.trim(ANY_AGE)
+    assert len(await kept(shop)) == 16, "the other group has read none"
+    await acknowledge(shop, "audit", finished + unacknowledged + unread)
+    await shop.broker.trim(timedelta(hours=1))
+    assert len(await kept(shop)) == 16, "they are too young"
+
+    async def has_trimmed():
+        await shop.broker.trim(ANY_AGE)
+        return finished[0] not in await kept(shop)
+
+    await until(has_trimmed)  # NATS applies an acknowledgement a moment later
+    assert await kept(shop) >= {*unacknowledged, *unread}
+    assert (await shop.losses(), await shop.possible_losses()) == ([], [])
+    async with shop.running():
+        await until(lambda: sorted(shop.handled) == unacknowledged + unread)
+    assert await shop.recorded() == []
+
+
+async def test_on_redis(streams):
+    await check_trimming(streams)
+
+
+async def test_on_nats(nats):
+    await check_trimming(nats)
+
+
+async def test_automatic_retention_trims_at_the_age_of_inbox_ids_and_survives_an_outage():
+    class Broker(MemoryBroker):
+        async def trim(self, age):
+            raise BrokerUnavailable(f"cannot trim at {age.days} days")
+
+    events = []
+    settings = Settings(store="memory:", retention=Retention(automatic=True))
+    app = Postroom(settings, broker=Broker(), observers=[events.append])
+
+    async with app, app.running_relay():
+        (warning,) = await until(lambda: [each for each in events if isinstance(each, Warned)])
+
+    assert (warning.about, warning.problem) == ("trimming", "cannot trim at 30 days")
