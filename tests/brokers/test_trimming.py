@@ -4,15 +4,18 @@ from datetime import timedelta
 
 from postroom import Postroom, Settings
 from postroom.brokers.memory import MemoryBroker
+from postroom.brokers.nats import NatsBroker
 from postroom.errors import BrokerUnavailable
 from postroom.events import Warned
 from postroom.settings import Retention
-from tests.brokers.test_gaps import nats, partitions, streams
+from tests.brokers.test_gaps import Shop, opened, partitions, streams
 from tests.support.waiting import until
 
-__all__ = ["nats", "partitions", "streams"]
+__all__ = ["partitions", "streams"]
 
 ANY_AGE = timedelta(minutes=-1)
+ACK_WAIT = timedelta(seconds=2)
+"""NATS keeps back what `acknowledge` left unacknowledged for this long."""
 
 
 async def kept(shop):
@@ -32,7 +35,8 @@ async def acknowledge(shop, group, ids):
 
 
 async def check_trimming(shop):
-    await shop.broker.apply_topology({"audit": [shop.topic]})
+    async with shop.app.running_consumer(shop.consumer):  # it records its group
+        await shop.broker.apply_topology({"audit": [shop.topic]})
     finished, unacknowledged = await shop.send(12), await shop.send(2)
     await acknowledge(shop, "billing", finished)
     unread = await shop.send(2)
@@ -59,8 +63,10 @@ async def test_on_redis(streams):
     await check_trimming(streams)
 
 
-async def test_on_nats(nats):
-    await check_trimming(nats)
+async def test_on_nats(jetstream, partitions):
+    options = {"stream": jetstream.stream, "partitions": partitions, "ack_wait": ACK_WAIT}
+    async with opened(Shop(NatsBroker(jetstream.url, **options), jetstream.topic)) as shop:
+        await check_trimming(shop)
 
 
 async def test_automatic_retention_trims_at_the_age_of_inbox_ids_and_survives_an_outage():
