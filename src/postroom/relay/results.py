@@ -257,8 +257,8 @@ class ResultClassifier:
 
     def _refused_for_now(self, entry: Entry, error: RefusedForNow) -> Settled:
         if error.no_subscribers:
-            fix = f"If {entry.message.type} needs no subscriber, set allow_no_subscribers"
-            return self._postponed(entry, f"{error.reason}. {fix} on its route")
+            fix = f"If {entry.message.type} never needs a subscriber, give it a route of its own"
+            return self._postponed(entry, f"{error.reason}. {fix} with allow_no_subscribers")
         return (self.refused if error.count_attempt else self._postponed)(entry, error.reason)
 
     def _postponed(self, entry: Entry, error: str) -> Settled:
