@@ -485,7 +485,7 @@ DRILLS = [
         remedy=[
             by_hand("`/health`", do.page_shows("monitor", "/health", "cannot read the database")),
             runbook("doctor", exit_code=1, shows="(?i)connect"),
-            by_hand("Bring the database back", do.start_database),
+            by_hand("bring the database back", do.start_database),
         ],
     ),
     Drill(
