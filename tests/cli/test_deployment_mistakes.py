@@ -117,8 +117,10 @@ def test_a_key_on_two_kafka_topics_is_refused(shop, server):
         where.do(lambda broker: broker.publish(sent_to(*topics), timeout=timedelta(seconds=60)))
         doctor = shop.cli("doctor", module(shop, *topics), POSTROOM_BROKER=where.url)
         run = shop.cli("consume", module(shop, *topics), POSTROOM_BROKER=where.url)
+        rehearse = shop.cli("rehearse", module(shop, *topics), POSTROOM_BROKER=where.url)
 
-    assert (doctor.code, run.code) == (1, 2)
+    assert (doctor.code, run.code, rehearse.code) == (1, 2, 2)
+    assert "only within a topic" in rehearse.err
     assert "only within a topic" in doctor.out
     assert f"topic={topics[0]!r}" in run.err
     assert "ordered=False" in run.err

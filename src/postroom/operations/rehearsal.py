@@ -15,6 +15,7 @@ from postroom.consumer import Consumer
 from postroom.consumer.derived import is_local
 from postroom.consumer.failures import hide_if_sensitive, reason_of
 from postroom.consumer.matching import MatchRule
+from postroom.consumer.receiving.checks import split_keys
 from postroom.consumer.receiving.identifier import Identifier
 from postroom.consumer.receiving.identity import UnidentifiedError, identity_error
 from postroom.consumer.skip_advice import ALL_TYPES, advice_by_type, rule_advice, title_and_type
@@ -22,6 +23,7 @@ from postroom.errors import (
     BrokerUnavailable,
     CodecUnavailable,
     InvalidOperation,
+    SettingsError,
     Undecodable,
     UnknownType,
 )
@@ -130,6 +132,7 @@ class Rehearser:
     async def run(self, sample: int, confirm: Callable[[str], bool] | None) -> Rehearsal:
         """Decode all unfinished messages, and `sample` more of each database and foreign source."""
         sources = self._sources
+        self._refuse_split_keys()
         await sources.each(lambda database: self._read_rows(database, sample))
         for name in {consumer.broker for consumer in sources.consumers if consumer.broker}:
             with sources.tolerating(name):
@@ -161,6 +164,13 @@ class Rehearser:
             incomplete=sources.incomplete,
             messages=self._messages,
         )
+
+    def _refuse_split_keys(self) -> None:
+        """Raise what the deployed worker would: with that code, no message is handled."""
+        resources = resources_of(self._sources.postroom)
+        for consumer in self._receivers:
+            if consumer.broker and (found := split_keys(consumer, resources.broker_for(consumer))):
+                raise SettingsError(f"consumer {consumer.name}: {found.problem}; {found.fix}")
 
     def _report_skipped(self) -> None:
         for name, count in self._unnamed.items():
