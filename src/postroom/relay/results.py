@@ -257,8 +257,11 @@ class ResultClassifier:
 
     def _refused_for_now(self, entry: Entry, error: RefusedForNow) -> Settled:
         if error.no_subscribers:
-            fix = f"If {entry.message.type} never needs a subscriber, give it a route of its own"
-            return self._postponed(entry, f"{error.reason}. {fix} with allow_no_subscribers")
+            fix = (
+                f"If no consumer handles {entry.message.type} yet, deploy its handler; to drop "
+                "such messages instead, give the type a route of its own with allow_no_subscribers"
+            )
+            return self._postponed(entry, f"{error.reason}. {fix}")
         return (self.refused if error.count_attempt else self._postponed)(entry, error.reason)
 
     def _postponed(self, entry: Entry, error: str) -> Settled:
