@@ -22,8 +22,8 @@ def loss_findings(checks: Sequence[LossCheck]) -> Iterator[StatusFinding]:
                 about=f"consumer {check.consumer}",
                 problem=f"{counted(check.lost, 'sent message')} never reached it, and the broker "
                 "no longer has them",
-                fix="if its inbox rows were deleted, a repair repeats their effects, so give them "
-                "up with --clear-gaps; otherwise deliver them from the outbox",
+                fix="deliver them from the outbox, unless someone has deleted rows of the inbox "
+                "table, in which case a repair would repeat effects",
                 command=("reconcile", CONSUMER_PATH, "--from", check.consumer, "--repair"),
                 consumer=check.consumer,
             )
