@@ -2,16 +2,16 @@
 
 from datetime import timedelta
 
+import pytest
+
 from postroom import Postroom, Settings
 from postroom.brokers.memory import MemoryBroker
 from postroom.brokers.nats import NatsBroker
 from postroom.errors import BrokerUnavailable
 from postroom.events import Warned
 from postroom.settings import Retention
-from tests.brokers.test_gaps import Shop, opened, partitions, streams
+from tests.brokers.shop import Shop, opened
 from tests.support.waiting import until
-
-__all__ = ["partitions", "streams"]
 
 ANY_AGE = timedelta(minutes=-1)
 ACK_WAIT = timedelta(seconds=2)
@@ -59,10 +59,13 @@ async def check_trimming(shop):
     assert await shop.recorded() == []
 
 
-async def test_on_redis(streams):
-    await check_trimming(streams)
+@pytest.mark.parametrize("partitions", [None, 2])
+async def test_on_redis(redis_url, client, partitions):
+    async with opened(Shop(client(redis_url, partitions=partitions), "orders")) as shop:
+        await check_trimming(shop)
 
 
+@pytest.mark.parametrize("partitions", [None, 2])
 async def test_on_nats(jetstream, partitions):
     options = {"stream": jetstream.stream, "partitions": partitions, "ack_wait": ACK_WAIT}
     async with opened(Shop(NatsBroker(jetstream.url, **options), jetstream.topic)) as shop:
