@@ -290,6 +290,7 @@ async def test_a_lost_message_leads_to_its_repair(billing, width):
         await shows(page, "Reconcile tells whether it is lost")
         async with billing.running():
             await page.goto("")
+            await shows(page, "postroom reconcile billing --from billing --repair")
             await expect(finding(page, "never reached it").get_by_role("link")).to_have_text(
                 "Reconcile"
             )

@@ -258,8 +258,10 @@ class StatusReader:
         own = (*gap_findings(status, sources), *health.find_problems(status, sources, self._limits))
         own = health.blaming_read_only(own, status) if status.is_read_only else own
         stalls = await self._stalls.find(status, sources)
+        # The command line finds the application's consumers by their names.
+        paths = {consumer.name: consumer.name for consumer in self.host.consumers} | {**self.paths}
         findings = tuple(
-            finding.with_path(self.paths).with_next_step()
+            finding.with_path(paths).with_next_step()
             for finding in (*stalls, *without_explained(own, stalls), *shared)
         )
         warnings = (
