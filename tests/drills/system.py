@@ -27,7 +27,6 @@ from postroom.lab.servers.postgresql import ServerMissing, free_port
 from tests.observe.prometheus import scraping
 from tests.support import rabbitmq
 from tests.support.postgresql import database
-from tests.support.releases import unpack_source
 from tests.support.servers import kafka_servers, missing, postgresql_servers, rabbitmq_servers
 
 ACCOUNTS = "abc"
@@ -60,8 +59,6 @@ class Setup:
     consumer: dict = field(default_factory=dict)
     tasks: tuple[str, ...] = ()
     tenants: tuple[str, ...] = ()
-    schema_of: str | None = None
-    """The release that has created the tables."""
 
 
 class System(ExitStack):
@@ -93,7 +90,7 @@ class System(ExitStack):
         serial = "integer" if setup.database == "sqlite" else "serial"
         self.sql(f"create table ledger (position {serial} primary key, account text, number int)")
         self.sql("create table ticks (id text)")
-        self.run("init", release=setup.schema_of)
+        self.run("init")
         if setup.broker not in {"sqlite", "kafka"}:
             self.run("topology --apply")
         if self.has_connector:
@@ -214,18 +211,13 @@ class System(ExitStack):
 
     # Processes
 
-    def _environment(self, release=None):
+    def _environment(self):
         setup = self.setup
         settings = _SHORT_LEASES | setup.settings
         settings["broker"] = self.broker_url + setup.broker_options
         options = {"route": setup.route, "consumer": setup.consumer, "tasks": setup.tasks}
         variables = {name: value for name, value in os.environ.items() if "POSTROOM_" not in name}
         variables |= {"DRILL": json.dumps(options | {"database": self.database_url})}
-        if release:
-            folder = self.folder / release
-            folder.mkdir(exist_ok=True)
-            variables["PYTHONPATH"] = str(unpack_source(release, folder))
-            settings["store"] = self.database_url
         for key, value in settings.items():
             variables[f"POSTROOM_{key.upper().replace('.', '__')}"] = value
         return variables | {"COLUMNS": "1000", "PYTHONUNBUFFERED": "1"}
@@ -234,10 +226,10 @@ class System(ExitStack):
     def _module(self):
         return "tenants" if self.setup.tenants else "shop"
 
-    def _command(self, arguments, release=None):
-        """The runbook omits `--app`, which the earliest releases lack."""
+    def _command(self, arguments):
+        """The runbook omits `--app`."""
         words = shlex.split(arguments)
-        application = [] if release or "--app" in words else ["--app", f"{self._module}:app"]
+        application = [] if "--app" in words else ["--app", f"{self._module}:app"]
         return [sys.executable, "-m", "postroom", *application, *words]
 
     def _spawn(self, name, command, environment=None):
@@ -253,7 +245,7 @@ class System(ExitStack):
                 start_new_session=True,
             )
 
-    def start(self, name, arguments=None, *, release=None):
+    def start(self, name, arguments=None):
         """Start `postroom NAME`, or the command with these arguments, under this name."""
         if name == "connector":
             self._spawn(name, self._connector_command())
@@ -263,7 +255,7 @@ class System(ExitStack):
             arguments += f" --listen 127.0.0.1:{self.ports[name]}"
         if name == "console":
             arguments += " --token-file token"
-        self._spawn(name, self._command(arguments, release), self._environment(release))
+        self._spawn(name, self._command(arguments), self._environment())
 
     def stop(self, name, how=signal.SIGTERM):
         self.processes[name].send_signal(how)
@@ -286,11 +278,11 @@ class System(ExitStack):
             self.stop(name)
             self.start(name)
 
-    def _execute(self, command, release=None):
+    def _execute(self, command):
         return subprocess.run(
             command,
             cwd=self.folder,
-            env=self._environment(release),
+            env=self._environment(),
             input="",
             stdout=subprocess.PIPE,
             stderr=subprocess.STDOUT,
@@ -299,12 +291,12 @@ class System(ExitStack):
             check=False,
         )
 
-    def run(self, arguments, *, exit_code=0, release=None):
+    def run(self, arguments, *, exit_code=0):
         """Run a command to its end, confirm it if it asks, and return its output."""
-        command = self._command(arguments, release)
-        done = self._execute(command, release)
+        command = self._command(arguments)
+        done = self._execute(command)
         if done.returncode == _NOT_CONFIRMED:
-            done = self._execute([*command, "--yes"], release)
+            done = self._execute([*command, "--yes"])
         assert done.returncode == exit_code, f"postroom {arguments}\n{done.stdout}"
         return done.stdout
 

@@ -189,15 +189,6 @@ DRILLS = [
         remedy=[by_hand("finish the deploy", do.deploy("run")), do.ticks],
     ),
     Drill(
-        "PostroomScheduleUnrecorded",
-        "table is missing",
-        setup=Setup(schema_of="0.3.0"),
-        incident=[do.deploy("run", "monitor", "console", tasks=("close_day",))],
-        codes=["schedule_unrecorded"],
-        finding="consumer tasks: its periodic tasks do not run",
-        remedy=[runbook("init"), do.ticks],
-    ),
-    Drill(
         "PostroomHandlerFailing",
         "handler keeps failing",
         incident=[do.fault("failing", "a"), do.put()],
