@@ -65,7 +65,7 @@ async def test_deferring_a_task_loads_no_consumer_relay_or_other_database(tmp_pa
     loaded = modules_after(DEFERS_A_TASK, tmp_path)
 
     assert [name for name in loaded if name.startswith(ONLY_FOR_RUNNING + other_stores)] == []
-    assert len(loaded) <= 232
+    assert len(loaded) <= 231
 
 
 def test_opening_an_application_loads_its_relay_and_consumers():

@@ -8,12 +8,11 @@ from contextlib import AbstractAsyncContextManager, contextmanager
 from dataclasses import dataclass, field, replace
 from datetime import timedelta
 from threading import Lock
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 from postroom import events
 from postroom._internal.durations import DEFAULT_LIMIT
 from postroom._internal.redact import redacted
-from postroom.observe.probe_server import Response, Routes, json_response, served
 from postroom.observe.rejections import Rejections
 from postroom.policies.long_attempts import (
     LONG,
@@ -23,6 +22,9 @@ from postroom.policies.long_attempts import (
 )
 from postroom.process.replacement import replacement_reason
 from postroom.store import route_title
+
+if TYPE_CHECKING:
+    from postroom.observe.probe_server import Response, Routes
 
 _HUNG_FACTOR = 3
 """A loop that takes this many times its expected interval counts as permanently hung."""
@@ -85,6 +87,12 @@ class Report:
             "warnings": list(self.warnings),
             "parts": {name: list(reasons) for name, reasons in self.parts.items()},
         }
+
+
+def _probe_response(report: Report, *, is_ok: bool) -> Response:
+    from postroom.observe.probe_server import json_response  # noqa: PLC0415 - not for producers
+
+    return json_response(200 if is_ok else 503, report.document())
 
 
 def with_rejections(report: Report, parts: Sequence[str]) -> Report:
@@ -321,6 +329,8 @@ class Health:
         is needed; otherwise they return 503. Both return the full report as JSON.
         `postroom.operations.Monitor` also serves `/health` and `/metrics`.
         """
+        from postroom.observe.probe_server import served  # noqa: PLC0415 - not for producers
+
         return served(address, self.routes())
 
     def routes(self) -> Routes:
@@ -340,11 +350,11 @@ class Health:
 
     async def _ready(self) -> Response:
         report = self.report()
-        return json_response(200 if report.ready else 503, report.document())
+        return _probe_response(report, is_ok=report.ready)
 
     async def _live(self) -> Response:
         report = self.report()
-        return json_response(200 if report.live else 503, report.document())
+        return _probe_response(report, is_ok=report.live)
 
     def _part(self, name: str) -> _Component:
         """Return the component's state, or a throwaway one if it was not started here."""
