@@ -83,6 +83,8 @@ class Harness:
         """Measurements to print with the result."""
         self.amend_final_state: Callable[[FinalState], FinalState] = lambda final: final
         """Adds what only the scenario knows, before verification."""
+        self.lost_orders: set[str] = set()
+        """Orders that were published, and that a failover then lost with their business data."""
         self.order_exempt: set[str] = set()
         """Ids exempt from the order check: dead under `continue`, then replayed."""
         self.check_consumer_order = False
@@ -279,7 +281,7 @@ class Harness:
         while True:
             began = time.monotonic()
             try:
-                left, state = inspection.outstanding(self.env)
+                left, state = inspection.outstanding(self.env, self.lost_orders)
             except Unavailable as error:
                 left, state = 1, str(error)
             if not left:

@@ -173,7 +173,7 @@ def backlog(env: Environment) -> tuple[int, int]:
     return unsent, max(order_count(env) - done, 0)
 
 
-def outstanding(env: Environment) -> tuple[int, str]:
+def outstanding(env: Environment, lost_orders: Collection[str]) -> tuple[int, str]:
     """Return the number of unfinished messages, and a string that changes on any progress.
 
     The outbox, the broker and the inboxes are read in that order, so a message that moves on
@@ -183,7 +183,7 @@ def outstanding(env: Environment) -> tuple[int, str]:
     moved = states(env.shop)
     left, tried = env.broker.left()
     if not env.broker.reports_unacked:
-        left = max(left, _unfinished(env))
+        left = max(left, _unfinished(env, lost_orders))
     inboxes = [env.effects(consumer) for consumer in env.consumers]
     stored = [_count(inbox, _UNSENT) for inbox in inboxes]
     kept = [sorted(states(inbox).items()) for inbox in inboxes]
@@ -230,9 +230,10 @@ def _waiting(
     }
 
 
-def _unfinished(env: Environment) -> int:
+def _unfinished(env: Environment, lost_orders: Collection[str]) -> int:
     """Count arrivals that are not handled, dead or stored, summed over all consumers."""
-    arrived, letters = set(env.broker.arrivals()), env.broker.dead_letters()
+    arrived = set(env.broker.arrivals()).difference(lost_orders)
+    letters = env.broker.dead_letters()
     count = 0
     for consumer in env.consumers:
         dead = {letter.message_id for letter in letters if letter.group == consumer}

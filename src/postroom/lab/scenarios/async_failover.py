@@ -49,8 +49,6 @@ class _Failovers:
         self._servers = _server_pair(harness)
         # Frequent polls would slow the proxy, which runs in this process.
         self._wait_until = partial(harness.wait_until, seconds=MAX_WAIT, interval=0.2)
-        self._lost_orders: set[str] = set()
-        """Orders that were published, but that the standby never received."""
         self._lost_effects = 0
         self._recovery_times: dict[str, list[float]] = {}
 
@@ -160,7 +158,7 @@ class _Failovers:
     def _check_loss(self, before: Mapping[str, set[tuple[str, float]]]) -> None:
         published = set(self._env.broker.arrivals())
         surviving = self._order_ids()
-        self._lost_orders |= published - surviving
+        self._harness.lost_orders |= published - surviving
         counts = []
         for name, effects in before.items():
             lost_ids = {order_id for order_id, _ in effects - self._effects(name)}
@@ -211,7 +209,7 @@ class _Failovers:
         repeats = sum(len(ledger.logged("Duplicate")) for ledger in harness.with_role("ledger"))
         harness.check("the second services received follow-ups twice", repeats > 0)
         harness.notes.append(
-            f"failovers: {harness.failovers}; published orders lost: {len(self._lost_orders)}; "
+            f"failovers: {harness.failovers}; published orders lost: {len(harness.lost_orders)}; "
             f"effects lost and redone: {self._lost_effects}; repeated follow-ups dropped: {repeats}"
         )
         start = "the old primary's end" if self._old_primary_stays else "promotion"
@@ -225,7 +223,7 @@ class _Failovers:
 
     def _amend(self, final: FinalState) -> FinalState:
         """Add the second services, and leave out the orders that were lost with their data."""
-        lost = self._lost_orders
+        lost = self._harness.lost_orders
         effects = {}
         for name in (*final.effects, *map(ledger_of, final.effects)):
             all_effects = inspection.effects(self._env, name)
