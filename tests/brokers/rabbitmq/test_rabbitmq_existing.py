@@ -154,6 +154,45 @@ async def test_a_missing_foreign_part_is_not_created(connect, theirs, field):
     assert [(part.name, part.state) for part in parts if part.foreign] == [(theirs, "missing")]
 
 
+async def test_the_advice_for_a_missing_queue_says_how_to_create_it(connect, theirs):
+    broker = await connect({"queue": theirs})
+
+    with pytest.raises(TopologyMissing, match=r"exchanges=.+amq\.default.+--apply"):
+        await broker.apply_topology({"billing": ["a"]})
+
+    [queue] = await broker.inspect_topology({"billing": ["a"]})
+    assert "amq.default" in queue.warning
+
+
+@pytest.mark.parametrize("name", ["amq.default", ""])
+@pytest.mark.parametrize("existing", [None, QUORUM], ids=["missing", "quorum"])
+async def test_a_queue_without_bindings_is_created_as_its_producers_declare_it(
+    connect, rabbit, theirs, management, name, existing
+):
+    if existing:
+        await fill(rabbit, theirs, 0, existing)
+    broker = await connect({"queue": theirs, "exchanges": [name]}, management=management)
+
+    await broker.apply_topology({"billing": ["a"]})
+
+    assert await count(rabbit.url, theirs) == 0
+    await fill(rabbit, theirs, 2, existing)  # RabbitMQ refuses a declaration with other arguments
+    parts = await broker.inspect_topology({"billing": ["a"]})
+    assert [(part.name, part.state) for part in parts] == [(theirs, "found")]
+    problems = await broker.check_subscription("billing", ["a"], repair=True)
+    assert [problem for problem in problems if not problem.advisory] == []
+    async with subscribe(broker) as deliveries:
+        assert await handle(deliveries, 2) == [0, 1]
+
+
+@pytest.mark.parametrize("name", ["amq.default", ""])
+def test_the_default_exchange_needs_the_name_of_a_queue(name):
+    source = postroom.Source(exchanges=[name])
+
+    with pytest.raises(SettingsError, match=r"Source\(queue="):
+        RabbitmqBroker().set_source("billing", source, broker_retries=False)
+
+
 async def test_a_recreated_exchange_is_bound_again(connect, rabbit, theirs, exchange):
     await declare(rabbit, theirs, "direct")
     broker = await connect({"exchanges": [theirs]})

@@ -58,6 +58,7 @@ from postroom.brokers.rabbitmq.publisher import Encoder, Outgoing, encode_copy
 from postroom.brokers.rabbitmq.redeliveries import PrefetchRecord
 from postroom.brokers.rabbitmq.subscription import OversizedError, Subscription
 from postroom.brokers.rabbitmq.topology import (
+    DEFAULT_EXCHANGE,
     MIN_VERSION,
     Names,
     QueueType,
@@ -334,7 +335,7 @@ class RabbitmqBroker(HasTopology, HasDeadLetters, UsesExisting):
     def set_source(self, group: str, source: Source, *, broker_retries: bool) -> None:
         """Let a group read an existing queue or existing exchanges. Raises SettingsError."""
         source.require_only("RabbitMQ", "queue", "exchanges")
-        if "" in source.exchanges:
+        if source.queue is None and DEFAULT_EXCHANGE.intersection(source.exchanges):
             raise SettingsError("the default exchange cannot be bound; use Source(queue=...)")
         try:
             lookup("queue", source.queue or "")

@@ -32,6 +32,11 @@ from postroom.errors import BrokerUnavailable, RefusedForNow, SettingsError, Top
 
 MISSING, REFUSED, DIFFERENT = 404, 403, 406
 ASK_OWNER = "have its owner create it, or correct the consumer's Source or the URL's virtual host"
+CREATE_QUEUE = (
+    "if this service used to declare it, add its exchanges to the Source, or "
+    'exchanges=["amq.default"] if it has no binding, and run `postroom topology --apply`'
+)
+"""The name alone creates no queue: without its bindings, the queue would silently get nothing."""
 MAX_PREFETCH = 65_535
 _QUEUE_TYPE = re.compile(r"rabbit_(classic|quorum)_queue$")
 _REFUSES_OFFSET_FROM = (3, 10)
@@ -392,12 +397,13 @@ async def exists(connection: Connection, kind: str, name: str) -> bool | None:
 
 def foreign_missing(kind: str, name: str) -> TopologyMissing:
     """Return the error for a missing queue or exchange that Postroom does not create."""
-    return TopologyMissing(f"the {kind} {name!r} does not exist: {ASK_OWNER}")
+    fix = f"{CREATE_QUEUE}; otherwise {ASK_OWNER}" if kind == "queue" else ASK_OWNER
+    return TopologyMissing(f"the {kind} {name!r} does not exist: {fix}")
 
 
 def queue_missing(names: Names, group: str) -> TopologyMissing:
     """Return the error for a group whose queue does not exist."""
-    if not names.exchanges(group):
+    if names.has_foreign_queue(group) and not names.source(group).exchanges:
         return foreign_missing("queue", names.queue(group))
     return TopologyMissing(f"the queue {names.queue(group)!r} does not exist; {APPLY}")
 

@@ -24,6 +24,7 @@ from postroom.broker import Destination, TopologyPart
 from postroom.brokers.rabbitmq.bindings import Bindings
 from postroom.brokers.rabbitmq.channel import ChannelLost
 from postroom.brokers.rabbitmq.client import (
+    CREATE_QUEUE,
     DIFFERENT,
     MISSING,
     REFUSED,
@@ -104,6 +105,8 @@ class Inspector:
                 is_present = None if existing is None else binding in existing
             if is_present and declaration.if_missing and await self._is_foreign(part):
                 part = replace(part, detail="used as it is", foreign=True)
+            if is_present is False and part.foreign and part.kind == "queue":
+                part = replace(part, warning=CREATE_QUEUE)
             if is_present is not None:
                 part = replace(part, state="found" if is_present else "missing")
             parts.append(part)

@@ -52,6 +52,8 @@ MIN_VERSION = {"classic": (3, 8), "quorum": (3, 10)}
 """Single active consumer needs 3.8, and at-least-once dead-lettering needs 3.10."""
 _MAX_QUEUE_NAME = 255
 _DEFAULT_SOURCE = Source()
+DEFAULT_EXCHANGE = frozenset({"", "amq.default"})
+"""The names of the exchange that reaches every queue by its name, without a binding."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -101,7 +103,8 @@ class Names:
     def exchanges(self, group: str) -> list[str]:
         """Return the exchanges to which Postroom binds a group."""
         default = [] if self.has_foreign_queue(group) else [self.exchange]
-        return list(self.source(group).exchanges) or default
+        named = self.source(group).exchanges
+        return [name for name in named if name not in DEFAULT_EXCHANGE] or default
 
     def needs_exchange(self, groups: Collection[str]) -> bool:
         """Return False if there are groups, and none of them receives from Postroom's exchange."""
@@ -349,7 +352,12 @@ def _foreign(kind: str, name: str) -> Declaration:
 
 def _foreign_group(names: Names, group: str, version: tuple[int, int]) -> Iterator[Declaration]:
     queue = names.queue(group)
-    if names.exchanges(group):
+    if DEFAULT_EXCHANGE.intersection(names.source(group).exchanges):
+        # Its producers usually declare it too, and RabbitMQ would refuse them for other arguments.
+        part = TopologyPart(kind="queue", name=queue, detail="durable")
+        method = commands.Queue.Declare(queue=queue, durable=True)
+        yield Declaration(part=part, method=method, if_missing=True)
+    elif names.exchanges(group):
         created = _queue(queue, names.queue_type, version, single_active=names.single_active)
         yield replace(created, if_missing=True)
     else:
