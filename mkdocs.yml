@@ -56,9 +56,8 @@ nav:
       - guides/failures.md
       - explain/guarantees.md
       - guides/run.md
-      - guides/deploy.md
       - guides/monitoring.md
-      - guides/production.md
+      - guides/deploy.md
   - Tasks:
       - guides/tasks.md
       - guides/periodic.md
