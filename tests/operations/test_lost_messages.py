@@ -11,6 +11,7 @@ import pytest
 from postroom import Message, Postroom, ids
 from postroom.app import loss_watch
 from postroom.app.wiring import resources_of
+from postroom.cli.topology_checks import record_bindings
 from postroom.consumer import heartbeat
 from postroom.desk import losses
 from postroom.message import SENSITIVE
@@ -349,3 +350,18 @@ async def test_a_repair_repeats_nothing_after_the_inbox_was_emptied(shop, later)
     assert (report.missing, report.consumers[0].unknown) == (0, 3)
     assert "deleted without a prune" in str(report.warnings)
     assert shop.billed == [0, 1, 2, *later, 4]
+
+
+async def test_a_loss_before_the_first_worker_is_found_and_repaired(tmp_path):
+    async with opened(tmp_path) as shop:
+        await record_bindings(shop.billing, shop.app.broker)
+        await shop.app.store.open()
+        await shop.lose(1, 2)
+        await shop.handle(3)
+        await shop.check()
+
+        assert [text[:29] for text in await shop.lost()] == ["2 sent messages never reached"]
+        await shop.operations.repair(await shop.operations.reconcile()).apply(actor="ada")
+        await shop.handle(4)
+
+        assert sorted(shop.billed) == [1, 2, 3, 4]

@@ -31,6 +31,7 @@ from postroom.events import Event, Subscribed
 from postroom.message import Message
 from postroom.policies.route import DEFAULT_BROKER
 from postroom.store import consumer_of, inbox_route
+from postroom.store.consumers import FOREVER, consumer_record
 from postroom.store.reconciling import LossCheck, SentRow
 
 ROUND = timedelta(minutes=1)
@@ -156,15 +157,29 @@ class LossWatch:
             return check
         elapsed = timedelta(seconds=time.monotonic() - self._subscribed_at)
         now = to_micros(await self._outbox.now() - elapsed)
+        since = check.checked_until if check else await self._bound_at()
         started = LossCheck(
             consumer=consumer.name,
             shares_database=shares,
-            checked_until=None if reason else (check and check.checked_until) or now,
+            checked_until=None if reason else since or now,
             checked_at=now,
             unchecked=unchecked,
         )
         await self._save(check, started, ())
         return started
+
+    async def _bound_at(self) -> int | None:
+        """Return when `postroom topology` bound a new consumer, which has a backlog from then."""
+        consumer = self._consumer
+        record = await consumer_record(consumer.store, consumer.name)
+        times = [
+            each.since
+            for each in record.subscriptions
+            if each.since and (record.since or FOREVER) <= each.since < (each.started_at or FOREVER)
+        ]
+        if not times:
+            return None
+        return to_micros(await self._outbox.now() - (await consumer.store.now() - min(times)))
 
     def _partly_unchecked(self) -> str:
         return (
