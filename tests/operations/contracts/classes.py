@@ -266,8 +266,43 @@ class Root(pydantic.RootModel[list[int]]):
     pass
 
 
+class Access(enum.Flag):
+    READ = 1
+    WRITE = 2
+    SHARE = 8
+
+
+@message("flags")
+@dataclass
+class Flags:
+    access: Access
+
+
+@message("model-flags")
+class ModelFlags(BaseModel):
+    access: Access
+
+
+@message("local-time", codec=Codec())
+@dataclass
+class LocalTime:
+    at: datetime
+
+
+@message("model-local-time", codec=Codec())
+class ModelLocalTime(BaseModel):
+    at: datetime
+
+
+@message("python-pattern")
+@dataclass
+class PythonPattern:
+    code: Annotated[str, msgspec.Meta(pattern=r"(?i)\A(?P<shop>[a-z]{2})-\d{,3}\Z")]
+
+
 CLASSES = [
     *(Plain, Times, GeneratedDefaults, Collections, Maps, Custom, Tree, Period, Changed[Line]),
     *(Tagged, Sparse, Array, Typed, Attrs, Aliases, Constraints, Discriminated, Computed, OwnJson),
     *(Network, Serialized, Thread, PydanticDataclass, Root),
+    *(Flags, ModelFlags, LocalTime, ModelLocalTime, PythonPattern),
 ]

@@ -57,6 +57,7 @@ _FIELDS = {
     },
     c.Thread: {"replies": st.lists(st.builds(c.Thread))},
     c.PydanticDataclass: {"line": LINES, "colors": st.sets(st.sampled_from(c.Color))},
+    c.PythonPattern: {"code": st.from_regex("[a-zA-Z]{2}-[0-9]{0,3}", fullmatch=True)},
     c.Root: {"root": st.lists(st.integers())},
 }
 

@@ -2,13 +2,17 @@
 
 import json
 import os
+import re
 import subprocess
 import sys
 from dataclasses import dataclass
+from datetime import UTC, datetime
 from pathlib import Path
 from typing import Annotated
 
+import jsonschema_rs
 import msgspec
+import pydantic
 import pytest
 from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
@@ -121,6 +125,99 @@ def test_channels_have_the_names_of_routes_and_sources():
     assert channel("receive.bound.plain")["x-topic"] == "order.#"
     assert document["components"]["messages"]["tagged"]["x-key"] == "orderId"
     assert document["components"]["messages"]["pydantic-dataclass"]["x-revision"] == 2
+
+
+def fits(schema, components, value):
+    """Validate as another tool does, with the patterns of JavaScript."""
+    whole = {"allOf": [schema], "components": components}
+    return jsonschema_rs.Draft7Validator(whole, validate_formats=True).is_valid(value)
+
+
+def test_a_message_fits_one_object_of_each_channel():
+    @message("copy", topic="plain")
+    @dataclass
+    class Copy(Plain): ...
+
+    @message("plain")
+    @dataclass
+    class Fewer:
+        customer: str
+
+    app = application(Plain, Copy)
+    app.consumer("same").on(Plain, Copy)(lambda _event: None)
+    app.consumer("fewer").on(Fewer)(lambda _event: None)
+    app.consumer("raw").on("plain")(lambda _event: None)
+    document = json.loads(text_of(app))
+    components = document["components"]
+    headers, payload = {"postroom-type": "plain"}, json.loads(encode(ORDER).payload)
+
+    fitting = [
+        [
+            key
+            for key in channel["messages"]
+            if fits(components["messages"][key].get("headers", {}), components, headers)
+            and fits(components["messages"][key].get("payload", {}), components, payload)
+        ]
+        for channel in document["channels"].values()
+    ]
+
+    assert fitting == [["plain"], ["fewer.plain"], ["raw.plain"]]
+    sent, received = (document["operations"][key] for key in ("send.plain", "receive.same.plain"))
+    assert received["messages"] == sent["messages"]
+
+
+NAIVE = datetime(2020, 1, 2)  # noqa: DTZ001
+
+
+def with_pattern(pattern, value):
+    @message("model-pattern")
+    class Model(pydantic.BaseModel):
+        text: str = pydantic.Field(pattern=pattern)
+        by_text: dict[Annotated[str, pydantic.Field(pattern=pattern)], int]
+
+    return Model(text=value, by_text={value: 1})
+
+
+@pytest.mark.parametrize(
+    "event",
+    [
+        classes.Flags(classes.Access.READ | classes.Access.SHARE),
+        classes.Flags(classes.Access(0)),
+        classes.ModelFlags(access=classes.Access.READ | classes.Access.WRITE),
+        classes.LocalTime(NAIVE),
+        classes.LocalTime(NAIVE.replace(tzinfo=UTC)),
+        classes.ModelLocalTime(at=NAIVE),
+        classes.PythonPattern("De-12"),
+        with_pattern(r"^\w+$", "Zoë"),
+        with_pattern(re.compile(r"^[a-z]+$", re.IGNORECASE), "Ada"),
+        with_pattern(re.compile(r"^(?P<first>.)(?P=first)\Z"), "aa"),
+    ],
+    ids=repr,
+)
+def test_the_schema_accepts_what_put_sends(event):
+    described, schemas, _ = sent_message(type(event))
+
+    assert fits(described["payload"], {"schemas": schemas}, json.loads(encode(event).payload))
+
+
+def test_only_a_portable_pattern_is_in_the_schema():
+    portable = sent_message(classes.Constraints)[1]["constraints.Constraints"]
+    python = sent_message(classes.PythonPattern)[1]["python-pattern.PythonPattern"]
+
+    assert portable["properties"]["code"]["pattern"] == r"^(ORD|INV)-[0-9a-f]{6}$"
+    assert list(python["properties"]["code"]) == ["type", "x-pattern"]
+
+
+@pytest.mark.parametrize("cls", [classes.Flags, classes.ModelFlags])
+def test_examples_have_each_flag_and_a_combination(cls):
+    assert {payload["access"] for payload in payloads_of(cls)} >= {0, 1, 2, 8, 11}
+
+
+@pytest.mark.parametrize("cls", [classes.LocalTime, classes.ModelLocalTime])
+def test_examples_under_a_codec_have_times_with_and_without_a_zone(cls):
+    times = [datetime.fromisoformat(payload["at"]) for payload in payloads_of(cls)]
+
+    assert {time.tzinfo is None for time in times} == {True, False}
 
 
 def test_tasks_and_local_routes_are_left_out():

@@ -2,84 +2,8 @@
 
 import json
 import sys
-from itertools import count
-from textwrap import dedent
 
 import pytest
-
-from tests.cli.shop import Shop
-
-HEADER = """
-from dataclasses import dataclass, field
-from datetime import date
-from decimal import Decimal
-from typing import Literal
-from uuid import UUID, uuid4
-import msgspec
-from pydantic import BaseModel, Field
-from postroom import *
-from postroom import ids
-from postroom.errors import Undecodable, UnknownType
-
-@dataclass
-class Line:
-    sku: str
-    quantity: int = 1
-
-@message("order", key="customer")
-@dataclass
-class Order:
-    customer: str
-    number: int
-    state: Literal["open", "paid"]
-    lines: list[Line]
-    start: date
-    end: date
-    coupon: str | None = None
-    #FIELD
-
-#CODE
-"""
-PRODUCER = HEADER + 'app = Postroom.from_url("sqlite:///shop.db", broker="memory:", sends=[Order])'
-CONSUMER = HEADER + dedent("""
-    app = Postroom.from_url("postgresql+psycopg://db.invalid/billing", broker="amqp://mq.invalid")
-    billing = app.consumer("billing")
-    billing.on(Order)(lambda _: 1 / 0)
-    """)
-_numbers = count()
-
-
-class Services:
-    def __init__(self, folder):
-        self.shop = Shop(folder)
-        self.document = folder / "shop.json"
-        self.modules = []
-
-    def run(self, source, changes, *arguments):
-        for old, new in changes.items():
-            assert old in source
-            source = source.replace(old, new)
-        self.modules.append(name := f"service_{next(_numbers)}")
-        (self.shop.path / f"{name}.py").write_text(source)
-        return self.shop.cli("--app", f"{name}:app", *arguments)
-
-    def publish(self, changes=None):
-        ended = self.run(PRODUCER, changes or {}, "asyncapi")
-        assert ended.code == 0, ended.err
-        self.document.write_text(ended.out)
-
-    def rehearse(self, changes=None, *options):
-        return self.run(CONSUMER, changes or {}, "rehearse", "--against", "shop.json", *options)
-
-
-@pytest.fixture
-def services(tmp_path, monkeypatch):
-    monkeypatch.chdir(tmp_path)
-    monkeypatch.syspath_prepend(tmp_path)
-    services = Services(tmp_path)
-    yield services
-    for name in services.modules:
-        sys.modules.pop(name, None)
 
 
 def route(options):
@@ -167,7 +91,31 @@ FAILING = {
     ),
     "only a codec": (CODEC, CODEC, "its codec may need a server"),
 }
-WARNING = {
+DECIMAL = {"#FIELD": "total: Decimal = Decimal(0)"}
+SILENT = {
+    "decimal as float": (DECIMAL, AS_MODEL | {"#FIELD": "total: float = 0.0"}, "lost_digits"),
+    "price as float": (
+        AS_MODEL | {"#FIELD": "total: Decimal = Field(max_digits=8, decimal_places=2)"},
+        {"#FIELD": "total: float = 0.0"},
+        "lost_digits",
+    ),
+    "cents as float": (
+        AS_MODEL
+        | {"#FIELD": "totals: list[Annotated[Decimal, Field(decimal_places=2)]] = []"}
+        | {"import Literal": "import Annotated, Literal"},
+        AS_MODEL | {"#FIELD": "sums: list[float] = Field([], alias='totals')"},
+        "lost_digits",
+    ),
+    "renamed beside unread fields": (
+        {"coupon": "voucher", "#FIELD": "channel: str = 'web'"},
+        {},
+        "renamed_field",
+    ),
+    "unchecked type": (
+        {"[Order]": '[Order, "refund"]'},
+        {"billing.on(Order)": 'billing.on(Order, "refund")'},
+        "not_checked",
+    ),
     "upcaster omits a field": (
         {},
         REVISION_2 | {"#CODE": UPCASTER["#CODE"].replace("{'serial'", "{'coupon': None, 'serial'")},
@@ -191,15 +139,15 @@ HARMLESS = {
     "route with a list": (route('types=["ord*"]'), {}),
     "one of two fields": ({"#FIELD": ONE_CONTACT}, {"#FIELD": ONE_CONTACT}),
     "filled in": ({"#FIELD": FILLS_COUPON}, {"coupon: str | None = None": "coupon: str"}),
-    "unrelated texts": ({"#FIELD": "channel: str = 'web'"}, {"#FIELD": "gift: str | None = None"}),
+    "decimal beside a float": (
+        {"#FIELD": "total: Decimal = Decimal(0); weight: float = 0.0"},
+        {"#FIELD": "total: Decimal = Decimal(0); weight: float = 0.0"},
+    ),
     "nothing": ({}, {}),
     "new field": ({"#FIELD": "gift: bool = False"}, {}),
     "new default": ({}, {"#FIELD": "gift: bool = False"}),
     "both add": ({"#FIELD": "gift: bool = False"}, {"#FIELD": "tags: tuple[str, ...] = ()"}),
-    "few fields": (
-        {},
-        {"    coupon: str | None = None\n": "", "state: Lit": "#", "#FIELD": "x: str = ''"},
-    ),
+    "few fields": ({}, {"    coupon: str | None = None\n": "", "state: Lit": "#"}),
     "wider": ({}, {"number: int": "number: Decimal", 'Literal["open", "paid"]': "str"}),
     "other library": (AS_MODEL, {}),
     "same rule": ({"#FIELD": END_AFTER_START}, {"#FIELD": END_AFTER_START}),
@@ -235,16 +183,93 @@ def test_a_breaking_change_fails(services, name):
     assert text in ended.out + ended.err
 
 
-@pytest.mark.parametrize("name", WARNING)
-def test_a_probable_break_is_a_warning(services, name):
-    producer, consumer, code = WARNING[name]
+@pytest.mark.parametrize("name", SILENT)
+def test_what_production_would_not_report_fails_by_default(services, name):
+    producer, consumer, code = SILENT[name]
     services.publish(producer)
 
     ended = services.rehearse(consumer, "--json")
 
-    assert ended.code == 0
+    assert ended.code == 1
+    assert ended.json["failures"] == 1
     assert [warning["code"] for warning in ended.json["warnings"]] == [code]
-    assert services.rehearse(consumer, "--strict").code == 1
+
+
+def test_a_type_with_a_problem_is_not_listed_as_ok(services):
+    services.publish({"coupon": "voucher"})
+
+    ended = services.rehearse()
+
+    assert "the field coupon is never sent, and voucher is not read" in ended.err
+    assert ended.out == "the check fails for 1 error above\n"
+
+
+def test_a_new_field_with_a_default_passes_and_is_named(services):
+    services.publish()
+
+    ended = services.rehearse({"#FIELD": "gift: bool = False"})
+
+    assert ended.code == 0
+    assert ended.err == "note: order at billing: the field gift is never sent\n"
+
+
+def test_handlers_without_a_class_alone_do_not_pass(services):
+    services.publish()
+
+    ended = services.rehearse({"on(Order)": 'on("order")'})
+
+    assert ended.code == 1
+    assert "nothing was decoded" in ended.err
+
+
+def test_ignore_accepts_a_float_for_a_decimal(services):
+    services.publish(DECIMAL)
+
+    assert services.rehearse(SILENT["decimal as float"][1], "--ignore", "order:total").code == 0
+
+
+SHARED_ENUM = """
+from dataclasses import dataclass
+from enum import StrEnum
+from pydantic import BaseModel
+from postroom import Postroom, ids, message
+
+Kind = StrEnum("Kind", {{f"K{{number}}": f"loan.step-{{number}}" for number in range(49)}})
+classes = []
+for kind in list(Kind)[:4]:
+    @message({name}, topic="loans")
+    {definition}
+    classes.append(Event)
+
+app = Postroom.from_url("sqlite:///loans.db", broker="memory:", sends=classes)
+ledger = app.consumer("ledger", type_from={rule})
+for cls in classes:
+    ledger.on(cls)(lambda _: None)
+"""
+WITH_DEFAULT = "@dataclass\n    class Event: cents: int; type: Kind = kind"
+NESTED = (
+    "class Event(BaseModel): cents: int; meta: dataclasses.make_dataclass('M', [('type', Kind)])"
+)
+
+
+@pytest.mark.parametrize(
+    ("definition", "name", "rule"),
+    [
+        (WITH_DEFAULT, "kind.value", 'ids.body("type")'),
+        (WITH_DEFAULT, "kind.value.upper().replace('-', '_')", "None"),
+        ("class Event(BaseModel): cents: int; type: Kind", "kind.value", 'ids.body("type")'),
+        (NESTED, "kind.value", 'ids.body("meta.type")'),
+    ],
+)
+def test_a_field_that_names_the_type_has_only_that_member(services, definition, name, rule):
+    source = "import dataclasses" + SHARED_ENUM.format(definition=definition, name=name, rule=rule)
+    services.document.write_text(services.run(source, {}, "asyncapi").out)
+
+    ended = services.run(source, {}, "rehearse", "--against", "shop.json")
+
+    assert ended.code == 0, ended.out + ended.err
+    assert ended.out.count(" ok ") == 4
+    assert services.document.read_text().count('{"payload"') <= 4 * 5
 
 
 @pytest.mark.parametrize("name", HARMLESS)
@@ -258,18 +283,18 @@ def test_a_harmless_change_passes(services, name):
     assert " ok " in ended.out
 
 
-def test_ignore_ends_the_warning_for_another_systems_type(services):
+def test_ignore_accepts_another_systems_type(services):
     services.publish()
 
-    assert services.rehearse(WARNING["no sender"][1], "--strict", "--ignore", "refund").code == 0
+    assert services.rehearse(SILENT["no sender"][1], "--ignore", "refund").code == 0
 
 
 def test_ignore_accepts_a_field_that_only_looks_renamed(services):
     services.publish({"#FIELD": "channel: str = 'web'"})
     unrelated = {"#FIELD": "language: str = 'en'"}
 
-    assert "add --ignore order:language" in services.rehearse(unrelated, "--strict").err
-    assert services.rehearse(unrelated, "--strict", "--ignore", "order:language").code == 0
+    assert "with --ignore order:language" in services.rehearse(unrelated).err
+    assert services.rehearse(unrelated, "--ignore", "order:language").code == 0
 
 
 def test_a_validators_unknown_values_are_noted(services):
@@ -316,7 +341,7 @@ def test_a_file_that_windows_saved_is_read(services, encoding):
     ("old", "new", "error"),
     [
         ('"asyncapi"', "asyncapi", "not JSON"),
-        ('"x-postroom-format"', '"x-other"', "not an AsyncAPI document of Postroom"),
+        ('"asyncapi"', '"openapi"', "not an AsyncAPI document"),
         ('"x-postroom-format": 1', '"x-postroom-format": 2', "upgrade Postroom"),
         ("#/components/messages/", "http://127.0.0.1:9/", "is outside the document"),
         ("#/components/messages/", "#/channels/order/messages/", "refers to itself"),

@@ -18,6 +18,7 @@ from postroom.cli.targets import Target, Targets, outbox_field, run_on_targets
 from postroom.errors import SettingsError
 from postroom.operations import Rehearsal, RehearsedType
 from postroom.operations.members import receiving_from
+from postroom.operations.notices import counted
 from postroom.outboxes.outboxes import sample_of
 from postroom.policies.route import type_title
 
@@ -34,7 +35,7 @@ _SHOWN_PER_TYPE = 5
     epilog=examples(
         "postroom rehearse shop.billing:consumer",
         "postroom rehearse --sample 10000 --ignore 'analytics.*' --json",
-        "postroom rehearse --against shop/asyncapi.json --strict",
+        "postroom rehearse --against shop/asyncapi.json",
     )
 )
 def rehearse(
@@ -56,7 +57,7 @@ def rehearse(
         typer.Option(
             "--against",
             metavar="FILE",
-            help="Decode the examples of a producer's AsyncAPI document instead; repeatable.",
+            help="Check against a producer's AsyncAPI document instead; repeatable.",
         ),
     ] = None,
     strict: Annotated[
@@ -72,10 +73,7 @@ def rehearse(
     """
     if against:
         result = _rehearse_documents(context, paths, against, ignore or ())
-        _print_documents(result, as_json=as_json)
-        fails_strict = strict and _report_strict_failure([result])
-        is_failed = result.failures or _is_empty(result) or fails_strict
-        raise typer.Exit(Exit.PROBLEM if is_failed else 0)
+        raise typer.Exit(Exit.PROBLEM if _print_documents(result, as_json=as_json) else 0)
     consumers = chosen_consumers(context, paths)
 
     def confirm(risk: str) -> bool:
@@ -130,15 +128,23 @@ def _rehearse_documents(
         return rehearse_contracts(global_options(context).settings(), consumers, contracts, ignore)
 
 
-def _print_documents(result: Rehearsal, *, as_json: bool) -> None:
+def _print_documents(result: Rehearsal, *, as_json: bool) -> int:
+    """Return the number of failures, of which each warning is one."""
+    problems = sum(notice.level == "warning" for notice in result.warnings)
     for notice in result.warnings:
-        eprint(printable(f"{notice.level}: {notice.message}", kept=""))
+        level = "error" if notice.level == "warning" else notice.level
+        eprint(printable(f"{level}: {notice.message}", kept=""))
     rows = [_row(row) for row in result.types]
+    failures = result.failures + problems
     if as_json:
         warnings = [asdict(notice) for notice in result.warnings]
-        print_json({"failures": result.failures, "types": rows, "warnings": warnings})
-    else:
+        print_json({"failures": failures, "types": rows, "warnings": warnings})
+        return failures
+    if rows:
         _print(rows, result.failures)
+    if problems:
+        echo(f"the check fails for {counted(problems, 'error')} above")
+    return failures
 
 
 def _report_strict_failure(results: Iterable[Rehearsal]) -> bool:

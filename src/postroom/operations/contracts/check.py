@@ -9,22 +9,20 @@ These results fail the command:
   stream.
 - `nothing_compared`: no example is for any of the consumers.
 
-These fail it only with `--strict`:
+So does each warning, because production would not report its cause:
 
 - `no_sender`: no document sends a handler's type, as after a rename.
 - `changed_key`: the two classes name different fields as `key` or `version`, or an `ids.body` rule
   finds nothing.
-- `renamed_field`: a field keeps its default, while a sent field that would fit it is not read. If
-  the names differ much and the consumer also ignores other fields, the result is `unsent_field`,
-  which never fails the command.
+- `renamed_field`: a field keeps its default, while a sent field that would fit it is not read.
 - `lost_field`: a field is sent but keeps its default, as after an upcaster that omits it.
+- `lost_digits`: a decimal number is sent as text, and is read as a float.
 - `dropped`: an example cannot be read, and the consumer's `errors` would drop it.
-- `not_checked`: the type has no class or no example, or its codec may call a server.
+- `not_checked`: the type has no class or no example, its codec may call a server, or only the
+  message's name in another tool's document leads to a handler.
 
 The check misses a changed key if the consumer's class declares none, and a default that
-`omit_defaults` leaves out. It also misses a `datetime` without a time zone, which a class with
-`codec=Codec()` can send, because the examples always have one. It follows no reference outside a
-document, and imports nothing that a document names.
+`omit_defaults` leaves out.
 """
 
 import json
@@ -43,17 +41,23 @@ from postroom.codecs.keys import is_spelling_of
 from postroom.codecs.serializers import field_value
 from postroom.consumer import Consumer
 from postroom.consumer.attempts.rule_counts import rule_title
-from postroom.consumer.derived import payload_limit, subscribes_to
+from postroom.consumer.derived import payload_limit
 from postroom.consumer.failures import reason_of
 from postroom.consumer.receiving.identifier import Identifier
-from postroom.consumer.receiving.identity import identity_error
+from postroom.consumer.receiving.identity import UnidentifiedError, identity_error
 from postroom.consumer.registration import Registration
 from postroom.errors import InvalidOperation, UnknownType
 from postroom.message import SENSITIVE, Message
-from postroom.operations.contracts.document import ANY_OUTBOX, published_handlers
-from postroom.operations.contracts.fields import failing_field, renamed_fields
-from postroom.operations.contracts.reading import Contract
-from postroom.operations.groups import match_of_row, reads_destination
+from postroom.operations.contracts.channels import (
+    address_of,
+    reads_channel,
+    sources_of,
+    with_parameters,
+)
+from postroom.operations.contracts.contract import Contract
+from postroom.operations.contracts.document import published_handlers
+from postroom.operations.contracts.fields import failing_field, renamed_fields, rounded_fields
+from postroom.operations.groups import match_of_row
 from postroom.operations.notices import Notice, first_line
 from postroom.operations.rehearsal import (
     BODY_RULE,
@@ -66,11 +70,10 @@ from postroom.operations.rehearsal import (
 from postroom.policies.route import Routes
 from postroom.settings import Settings
 
+_Decoded = tuple[Message, Registration, object]
+"""An example, its handler and its event."""
+_Failed = tuple[Message, Registration, Exception]
 _MAX_EXAMPLE = 300
-_DRIVERS = ("nats", "sqs", "servicebus")
-"""Those with rules of their own for a stream or a queue; a check in CI has no broker to ask."""
-_OWN_PREFIX = "postroom"
-"""An exchange, queue or stream with such a name may be part of Postroom's own topology."""
 
 
 def rehearse_contracts(
@@ -81,21 +84,25 @@ def rehearse_contracts(
 ) -> Rehearsal:
     """Decode each example as each consumer would; this needs no database and no broker."""
     check_globs("--ignore", ignore, InvalidOperation)
-    kept = [contract for contract in contracts if not matches_glob(ignore, contract.template.type)]
     own_types = {sent.declared.name for sent in sent_types(settings)}
     rows: list[RehearsedType] = []
     notices: list[Notice] = []
+    has_decoded = False
     for consumer in (consumer for consumer in consumers if consumer.broker):
         check = _ConsumerCheck(
             consumer.within(Routes(settings.routes), limits=settings.limits), ignore
         )
-        check.run(kept)
+        check.run(contracts)
         check.report_handlers_without_sender(own_types)
         rows += check.rows
         notices += check.notices
-    is_dropped = any(notice.code == "dropped" for notice in notices)
-    if not is_dropped and all(row.result == "ignored" for row in rows):
-        text = "nothing was decoded: no example of the documents is for one of the consumers"
+        has_decoded |= check.has_decoded
+    if not has_decoded and not any(row.error for row in rows):
+        topics = ", ".join(dict.fromkeys(contract.template.topic for contract in contracts))
+        text = (
+            "nothing was decoded: no example of the documents is for a handler with a class; the "
+            f"documents have the topics: {_shortened(topics) or 'none'}"
+        )
         notices.append(Notice(code="nothing_compared", message=text))
     rows.sort(key=lambda row: (row.error is None, row.type))
     return Rehearsal(types=rows, warnings=list(dict.fromkeys(notices)), incomplete=False)
@@ -106,31 +113,34 @@ class _ConsumerCheck:
         self._consumer = consumer
         self._ignore = ignore
         self._matched: list[Registration] = []
+        self.has_decoded = False
         self.rows: list[RehearsedType] = []
         self.notices: list[Notice] = []
 
     def run(self, contracts: Sequence[Contract]) -> None:
         """Check the messages that it receives, and then the handlers that those did not reach."""
-        contracts = list(map(self._for_tenant, contracts))
-        answers = [(contract, self._reads(contract)) for contract in contracts]
+        contracts = [each for given in contracts for each in with_parameters(self._consumer, given)]
+        ignored = list(filter(self._is_ignored, contracts))
+        answers = [
+            (each, reads_channel(self._consumer, each)) for each in contracts if each not in ignored
+        ]
         for contract in (contract for contract, is_read in answers if is_read):
             self._check(contract)
         reached = list(self._matched)
+        self._matched += filter(None, map(self._handler, ignored))
         for contract, is_read in answers:
-            match = (
-                None if is_read else match_of_row(self._consumer, contract.route, contract.template)
-            )
-            if match is None or match.registration in reached:
+            registration = None if is_read else self._handler(contract)
+            if registration is None or registration in reached:
                 continue
-            sent = f"it is sent to {_address(contract)}"
+            sent = f"it is sent to {address_of(contract)}"
             if is_read is None:
                 text = f"{sent}, and only the broker knows whether that reaches the consumer"
                 self._warn(contract, "not_checked", text, "note")
                 self._check(contract)
             else:
-                self._matched.append(match.registration)
-                error = f"{sent}, but {self._consumer.name} reads {self._sources()}"
-                self._add(contract.template, "not_received", error)
+                self._matched.append(registration)
+                error = f"{sent}, but {self._consumer.name} reads {sources_of(self._consumer)}"
+                self._add(contract, contract.template, "not_received", error)
 
     def report_handlers_without_sender(self, own_types: Collection[str]) -> None:
         """The types that its own application sends need no document."""
@@ -144,58 +154,38 @@ class _ConsumerCheck:
                 )
                 self.notices.append(Notice(code="no_sender", message=text))
 
-    def _for_tenant(self, contract: Contract) -> Contract:
-        """Give a topic of any tenant the name of one that the consumer reads."""
-        topic = contract.template.topic
-        if not topic.startswith(ANY_OUTBOX):
-            return contract
-        rest = topic.removeprefix(ANY_OUTBOX)
-        tenants = (name.partition(".")[0] for name in self._consumer.topics)
-        topics = (
-            tenant + rest for tenant in tenants if subscribes_to(self._consumer, tenant + rest)
-        )
-        return contract._replace(template=replace(contract.template, topic=next(topics, topic)))
+    def _examples(self, contract: Contract) -> list[Message]:
+        template = contract.template
+        examples = contract.content().examples
+        return [replace(each, topic=template.topic, type=template.type) for each in examples]
 
-    def _reads(self, contract: Contract) -> bool | None:
-        """Return whether the consumer reads the channel; None if only the broker knows."""
-        consumer, message = self._consumer, contract.template
-        source, destination = consumer.source, contract.route.destination
-        named = [name for name in (source.queue, source.stream, *source.exchanges) if name]
-        if destination and named:
-            answers = {reads_destination(consumer, destination, message, name) for name in _DRIVERS}
-            if destination.stream and source.topics:  # NATS also filters by these subjects
-                return answers == {True}
-            if True in answers:
-                return True
-            return None if None in answers else False
-        if destination:
-            name = destination.name_for(message.type, message.topic)
-            may_be_read = (
-                name.startswith(_OWN_PREFIX) or source.group or destination.queue == message.topic
-            )
-            return None if may_be_read else False
-        if source.queue or any(name.lower().startswith(_OWN_PREFIX) for name in named):
-            return None
-        return not named and subscribes_to(consumer, message.topic)
+    def _is_ignored(self, contract: Contract) -> bool:
+        """In another tool's document, a message's name, its topic and its handler's type differ."""
+        names = [contract.name, contract.template.type]
+        if contract.is_foreign and self._ignore and (registration := self._handler(contract)):
+            names.append(registration.types[0])
+        return any(matches_glob(self._ignore, name) for name in names)
 
-    def _sources(self) -> str:
-        source = self._consumer.source
-        topics = ", ".join(self._consumer.topics)
-        if isinstance(source.exchanges, dict):
-            return f"the exchanges {source.exchanges}"
-        for kind, name in (("exchange", ", ".join(source.exchanges)), ("stream", source.stream)):
-            if name:
-                return f"{topics} of the {kind} {name}"
-        return f"the queue {source.queue}" if source.queue else f"the topics {topics}"
+    def _handler(self, contract: Contract) -> Registration | None:
+        """Return the handler that the message would get if the consumer received it."""
+        messages = [contract.template, replace(contract.template, type=contract.name)]
+        if contract.is_foreign and self._consumer.type_from is not None:
+            identifier = Identifier(self._consumer)
+            examples = self._examples(contract) or [contract.template]
+            messages[:0] = [self._sampled(identifier, example)[0] for example in examples]
+        matches = (match_of_row(self._consumer, contract.route, each) for each in messages)
+        return next((match.registration for match in matches if match), None)
 
     def _check(self, contract: Contract) -> None:
-        identifier = Identifier(self._consumer)
-        decoded: list[tuple[Message, Registration, object]] = []
-        failed: list[tuple[Message, Registration, Exception]] = []
-        for example in contract.examples() or [contract.template]:
+        identifier, earlier = Identifier(self._consumer), len(self.notices)
+        decoded: list[_Decoded] = []
+        failed: list[_Failed] = []
+        for example in self._examples(contract) or [contract.template]:
             identified = self._identified(contract, identifier, example)
             if identified is None:
                 return
+            if identified == "ignored":
+                continue  # the other examples may have other types
             message, registration = identified
             if not self._can_decode(contract, registration):
                 return
@@ -203,9 +193,23 @@ class _ConsumerCheck:
                 decoded.append((example, registration, self._decode(registration, message)))
             except Exception as error:  # noqa: BLE001 - a validator may raise anything
                 failed.append((message, registration, error))
-        usual = decoded[0][0] if decoded else None
+        self.has_decoded |= bool(failed) or any(_has_class(handler) for _, handler, _ in decoded)
+        if failed:
+            self._explain_failures(contract, decoded, failed)
+        elif decoded:
+            self._compare(contract, identifier, decoded)
+            if all(notice.level == "note" for notice in self.notices[earlier:]):
+                self._add(contract, decoded[0][0], "ok", None, len(decoded))
+        else:
+            self._add(contract, contract.template, "ignored", None)
+
+    def _explain_failures(
+        self, contract: Contract, decoded: list[_Decoded], failed: list[_Failed]
+    ) -> None:
+        """Add one row for each field at fault."""
         fields = set()
         for message, registration, failure in failed:
+            usual = next((each for each, handler, _ in decoded if handler is registration), None)
             field, text = self._explained(registration, message, usual, failure)
             if field not in fields:
                 verdict: Verdict = (
@@ -213,45 +217,69 @@ class _ConsumerCheck:
                 )
                 self._add_failure(contract, message, verdict, text, failure)
             fields.add(field)
-        if not failed:
-            self._add(decoded[0][0], "ok", None, len(decoded))
-            self._compare_keys(contract, identifier, decoded)
-            self._find_renames(contract, decoded)
+
+    def _compare(self, contract: Contract, identifier: Identifier, decoded: list[_Decoded]) -> None:
+        """Find what decodes without an error, and is still wrong."""
+        self._compare_keys(contract, identifier, decoded)
+        for types in dict.fromkeys(handler.types for _, handler, _ in decoded):
+            self._compare_fields(contract, [each for each in decoded if each[1].types == types])
+
+    def _sampled(
+        self, identifier: Identifier, example: Message
+    ) -> tuple[Message, UnidentifiedError | None]:
+        """Apply the consumer's rules, unless they could call a server."""
+        if any(codec.blocking for codec in self._consumer.handlers.codecs):
+            return example, None
+        delivery = identifier.of_sample(Sample(message=example, native_id=example.id))
+        return delivery.message, identity_error(delivery) if example.payload else None
 
     def _identified(
         self, contract: Contract, identifier: Identifier, example: Message
-    ) -> tuple[Message, Registration] | None:
+    ) -> tuple[Message, Registration] | Literal["ignored"] | None:
         """Apply the consumer's rules and find the handler; report it if there is none."""
-        consumer, message = self._consumer, example
-        error = None
-        if example.payload and not any(codec.blocking for codec in consumer.handlers.codecs):
-            delivery = identifier.of_sample(Sample(message=example, native_id=example.id))
-            message, error = delivery.message, identity_error(delivery)
+        consumer = self._consumer
+        message, error = self._sampled(identifier, example)
         match = match_of_row(consumer, contract.route, message)
+        is_untyped = contract.is_foreign and message.type == message.topic
+        by_body = consumer.type_from and rule_title(consumer.type_from).startswith(BODY_RULE)
+        if (
+            match is None
+            and is_untyped
+            and not by_body
+            and consumer.handlers.matcher.has_type(contract.name)
+        ):
+            text = "the document does not say that the message has its name as its type"
+            self._warn_of_field(contract, "not_checked", "@type", f"{text}; set `type_from`")
+            message, error = replace(message, type=contract.name), None
+            match = match_of_row(consumer, contract.route, message)
         if match is not None:
             self._matched.append(match.registration)
         if error is not None and error.action != "ignore":
             if BODY_RULE in error.reason:
-                self._add(example, "unidentified", f"{error.reason}; example: {_shown(example)}")
+                self._add(
+                    contract, example, "unidentified", f"{error.reason}; example: {_shown(example)}"
+                )
                 return None
             text = f"a rule may need headers, which the examples lack: {error.reason}"
             self._warn(contract, "not_checked", text)
         if match is not None:
             return replace(message, type=match.type or message.type), match.registration
         rule = consumer.type_from
-        if rule is not None and not (example.payload and rule_title(rule).startswith(BODY_RULE)):
+        if rule is not None and not (example.payload and by_body) and message.type == example.type:
             self._warn(contract, "not_checked", f"its type by {rule_title(rule)} is not known")
         elif is_skipped(consumer, "no_handler"):
-            self._add(example, "ignored", None)
+            return "ignored"
         else:
-            self._add(example, "no_handler", consumer.handlers.unknown_type(message).reason)
+            self._add(
+                contract, example, "no_handler", consumer.handlers.unknown_type(message).reason
+            )
         return None
 
     def _can_decode(self, contract: Contract, registration: Registration) -> bool:
-        described, codec = contract.described, registration.codec
+        described, codec = contract.content(), registration.codec
         reads_json = codec is None and registration.into not in {None, bytes}
         if reads_json and not may_be_json(contract.template.content_type):
-            error = f"it is sent as {described.content_type}, and its class reads only JSON"
+            error = f"it is sent as {contract.template.content_type}, and its class reads only JSON"
             self._add_failure(contract, contract.template, "undecodable", error)
             return False
         if codec is not None and codec.blocking:
@@ -259,6 +287,9 @@ class _ConsumerCheck:
             return False
         if described.unchecked or not described.examples:
             self._warn(contract, "not_checked", described.unchecked or "it has no example")
+        if not contract.is_sent:
+            text = "the document names no sender, so the schema is that of a receiver"
+            self._warn(contract, "not_checked", text, "note")
         if described.restricted:
             text = (
                 f"a validator of the producer restricts {', '.join(described.restricted)}, so the "
@@ -304,65 +335,77 @@ class _ConsumerCheck:
         cause: BaseException | None = None,
     ) -> None:
         if is_skipped(self._consumer, verdict, cause):
-            self._add(example, "ignored", None)
+            self._add(contract, example, "ignored", None)
             self._warn(
                 contract, "dropped", f"`errors` drops a message that it cannot read: {error}"
             )
         else:
-            self._add(example, verdict, error)
+            self._add(contract, example, verdict, error)
 
     def _compare_keys(
         self,
         contract: Contract,
         identifier: Identifier,
-        decoded: list[tuple[Message, Registration, object]],
+        decoded: list[_Decoded],
     ) -> None:
         for stats in useless_rules(identifier):
             if stats.rule.startswith(BODY_RULE):
                 text = f"{stats.rule} finds nothing in it; correct `{stats.option}`"
                 self._warn(contract, "changed_key", text)
-        for example, registration, event in decoded:
+        for example, registration, event in () if contract.declared is None else decoded:
             for option in ("key", "version"):
                 field = getattr(registration.declared, option, None)
                 if field is None or getattr(self._consumer, f"{option}_from") is not None:
                     continue
                 if not _is_value_of(getattr(example, option), event, field):
-                    sent = getattr(contract.described, option)
+                    sent = (contract.declared or {})[option]
                     text = (
                         f"the producer's {option} ({sent or 'none'}) differs from the consumer's "
                         f"({field}); name the same field in both classes"
                     )
                     self._warn(contract, "changed_key", text)
 
-    def _find_renames(
-        self, contract: Contract, decoded: list[tuple[Message, Registration, object]]
-    ) -> None:
+    def _compare_fields(self, contract: Contract, decoded: list[_Decoded]) -> None:
         example, registration, _ = decoded[0]
-        if registration.into in {None, bytes, dict}:
+        if not _has_class(registration):
             text = "its handler has no class, so any field would pass"
             self._warn(contract, "not_checked", text, "note")
             return
         payloads = [json.loads(message.payload) for message, _, _ in decoded]
         decode = partial(self._decode, registration, example)
-        for path, candidates, is_likely in renamed_fields(payloads, registration.into, decode):
-            subject = f"{example.type}:{path}"
-            if matches_glob(self._ignore, subject):
-                continue
-            accept = f"if that is intended, add --ignore {subject}"
-            text = f"the field {path} is never sent, and {' or '.join(candidates)} is not read"
-            if not candidates:
-                text = f"the field {path} is sent but keeps its default; check upcasters"
-                self._warn(contract, "lost_field", f"{text}, or {accept}")
-            elif is_likely:
-                fix = "so it was probably renamed; read the new name, or add an upcaster"
-                self._warn(contract, "renamed_field", f"{text}, {fix}, or {accept}")
-            else:
+        for path in rounded_fields(payloads, decode):
+            text = f"the decimal {path} is read as a float, which rounds it; read it as a Decimal"
+            self._warn_of_field(contract, "lost_digits", path, text)
+        for path, candidates in renamed_fields(payloads, registration.into, decode):
+            if candidates is None:
+                text = f"the field {path} is never sent"
                 self._warn(contract, "unsent_field", text, "note")
+            elif candidates:
+                text = (
+                    f"the field {path} is never sent, and {' or '.join(candidates)} is not read; "
+                    "if it was renamed, read the new name or add an upcaster"
+                )
+                self._warn_of_field(contract, "renamed_field", path, text)
+            else:
+                text = f"the field {path} is sent but keeps its default; check upcasters"
+                self._warn_of_field(contract, "lost_field", path, text)
 
-    def _add(self, example: Message, result: Verdict, error: str | None, count: int = 1) -> None:
+    def _warn_of_field(self, contract: Contract, code: str, path: str, text: str) -> None:
+        subject = f"{contract.name}:{path}"
+        if not matches_glob(self._ignore, subject):
+            self._warn(contract, code, f"{text}, or accept it with --ignore {subject}")
+
+    def _add(
+        self,
+        contract: Contract,
+        example: Message,
+        result: Verdict,
+        error: str | None,
+        count: int = 1,
+    ) -> None:
         match = self._consumer.handlers.matcher.match(example)
         row = RehearsedType(
-            type=example.type,
+            type=contract.name,
             consumer=self._consumer.name,
             result=result,
             states=Counter(example=count),
@@ -380,8 +423,12 @@ class _ConsumerCheck:
         level: Literal["note", "warning"] = "warning",
     ) -> None:
         outcome = " was not fully checked" if code == "not_checked" else ""
-        message = f"{contract.template.type} at {self._consumer.name}{outcome}: {text}"
+        message = f"{contract.name} at {self._consumer.name}{outcome}: {text}"
         self.notices.append(Notice(code=code, message=message, level=level))
+
+
+def _has_class(registration: Registration) -> bool:
+    return registration.into not in {None, bytes, dict}
 
 
 def _is_value_of(sent: object, event: object, field: str) -> bool:
@@ -390,14 +437,6 @@ def _is_value_of(sent: object, event: object, field: str) -> bool:
     except Exception:  # noqa: BLE001 - a property may raise anything
         return False
     return value is None if sent is None else is_spelling_of(str(sent), value)
-
-
-def _address(contract: Contract) -> str:
-    topic = f"the topic {contract.template.topic}"
-    for kind in ("exchange", "queue", "stream"):
-        if (name := getattr(contract.route, kind)) is not None:
-            return f"the {kind} {name}" if kind == "queue" else f"{topic} of the {kind} {name}"
-    return topic
 
 
 def _shown(example: Message) -> str:

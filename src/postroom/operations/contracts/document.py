@@ -10,6 +10,11 @@ The document has these extensions:
 - `x-revision`, `x-aliases` and `x-sensitive` are the options of `@message`.
 - `x-unchecked` says what a message's examples do not cover.
 - `x-restricted` lists the fields of which a validator allows only some values.
+- `x-pattern` of a schema is a pattern that other tools could refuse or misread.
+
+The specification allows a message to fit only one object of its channel. Sent types differ in the
+header `postroom-type`, which stands for the broker's field for a type. A handler's class that the
+application does not send gets a channel object of its own, with the same address.
 
 A sent class requires every field that it always writes. The formats `iso-time`, `iso-date-time` and
 `iso-duration` are ISO 8601, where a zone is optional and a duration may have a fraction or a sign.
@@ -30,7 +35,7 @@ from postroom.consumer.registration import Registration
 from postroom.consumer.topics import topics_of
 from postroom.errors import SettingsError
 from postroom.message import Message, MessageType, message_type
-from postroom.operations.contracts.examples import Examples
+from postroom.operations.contracts.class_examples import class_examples
 from postroom.operations.contracts.schemas import ClassSchema, identifier, unused
 from postroom.policies.route import Routes
 from postroom.settings import Settings
@@ -60,7 +65,7 @@ class Document:
         self._operations: dict[str, dict[str, Any]] = {}
         self._messages: dict[str, dict[str, Any]] = {}
         self._schemas: dict[str, Any] = {}
-        self._channel_keys: dict[str, str] = {}
+        self._channel_keys: dict[str, list[str]] = {}
         self._sent_keys: dict[tuple[object, str], str] = {}
         self.warnings: list[str] = []
         for sent in sorted(sent_types(settings), key=lambda sent: (sent.declared.name, sent.topic)):
@@ -106,7 +111,8 @@ class Document:
         if (cls, declared.name) not in self._sent_keys:
             key = self._add_message(declared.name, cls, declared, "sent")
             self._sent_keys[cls, declared.name] = key
-        self._add_operation("send", channel, self._sent_keys[cls, declared.name])
+        key = self._sent_keys[cls, declared.name]
+        self._add_operation("send", key, channel, key)
 
     def _add_received(self, consumer: Consumer, registration: Registration) -> None:
         cls, name = registration.into, registration.types[0]
@@ -115,15 +121,21 @@ class Document:
         declared = None if cls is None else message_type(cls)
         if declared is None or declared.name != name:
             declared = MessageType(name=name)
-        key = self._add_message(f"{consumer.name}.{name}", cls, declared, "received")
+        title = f"{consumer.name}.{name}"
+        key = self._sent_keys.get((cls, name)) or self._add_message(
+            title, cls, declared, "received"
+        )
         for channel in _read_channels(consumer, registration):
-            self._add_operation("receive", channel, key)
+            self._add_operation("receive", identifier(title), channel, key)
 
     def _add_message(
         self, name: str, cls: Any, declared: MessageType, mode: Literal["sent", "received"]
     ) -> str:
         key = unused(identifier(name), self._messages)
         message = self._messages[key] = {"name": declared.name}
+        if mode == "sent":
+            type_header = {"postroom-type": {"const": declared.name}}
+            message["headers"] = {"type": "object", "properties": type_header}
         if cls is not None:
             message["contentType"] = getattr(codec_of(cls), "content_type", "application/json")
             message["x-revision"] = declared.revision
@@ -132,13 +144,15 @@ class Document:
         for option, field in (("x-key", declared.key), ("x-version", declared.version)):
             if field is not None:
                 message[option] = wire_name(cls, field) if has_schema(cls) else field
-        unchecked = self._add_payload(key, cls, mode)
+        unchecked = self._add_payload(key, cls, declared, mode)
         if unchecked and mode == "sent":
             message["x-unchecked"] = unchecked
             self.warnings.append(f"{declared.name}: {unchecked}")
         return key
 
-    def _add_payload(self, key: str, cls: Any, mode: Literal["sent", "received"]) -> str | None:
+    def _add_payload(
+        self, key: str, cls: Any, declared: MessageType, mode: Literal["sent", "received"]
+    ) -> str | None:
         """Add the schema and the examples; return what they do not cover."""
         if cls is None:
             return "it has no schema or example; if it has a class, declare it as MODULE:CLASS"
@@ -152,9 +166,9 @@ class Document:
         self._messages[key]["payload"] = schema.root
         if mode == "received":
             return None
-        examples = Examples(cls)
-        if examples.messages:
-            self._messages[key]["examples"] = examples.messages
+        messages, examples = class_examples(cls, declared)
+        if messages:
+            self._messages[key]["examples"] = messages
         if examples.restricted:
             self._messages[key]["x-restricted"] = list(examples.restricted)
         if not examples.refused:
@@ -164,21 +178,27 @@ class Document:
             "fields `examples`, with pydantic's Field or Annotated[..., msgspec.Meta]"
         )
 
-    def _add_operation(self, action: str, channel: _Channel, message_key: str) -> None:
+    def _add_operation(self, action: str, title: str, channel: _Channel, message_key: str) -> None:
         channel = {kind: redacted(name) for kind, name in channel.items()}
-        identity = json.dumps(channel, sort_keys=True)
-        if identity not in self._channel_keys:
+        keys = self._channel_keys.setdefault(json.dumps(channel, sort_keys=True), [])
+        key = next((key for key in keys if self._may_share(key, message_key)), None)
+        if key is None:
             name = ".".join(dict.fromkeys(reversed(channel.values())))
-            self._channel_keys[identity] = unused(identifier(name) or "_", self._channels)
-            self._channels[self._channel_keys[identity]] = _channel(channel)
-        key = self._channel_keys[identity]
+            keys.append(key := unused(identifier(name) or "_", self._channels))
+            self._channels[key] = _channel(channel)
         reference = {"$ref": f"#/components/messages/{message_key}"}
         self._channels[key]["messages"][message_key] = reference
-        self._operations[unused(f"{action}.{message_key}", self._operations)] = {
+        self._operations[unused(f"{action}.{title}", self._operations)] = {
             "action": action,
             "channel": {"$ref": f"#/channels/{key}"},
             "messages": [{"$ref": f"#/channels/{key}/messages/{message_key}"}],
         }
+
+    def _may_share(self, channel_key: str, message_key: str) -> bool:
+        """Return whether the header tells the message from the channel's other messages."""
+        keys = {*self._channels[channel_key]["messages"], message_key}
+        types = {self._messages[key]["name"] for key in keys if "headers" in self._messages[key]}
+        return len(keys) in {1, len(types)}
 
 
 def _read_channels(consumer: Consumer, registration: Registration) -> list[_Channel]:

@@ -27,13 +27,16 @@ _COMMON_TEXTS = (
 )
 """For a validator, whose rule no schema shows."""
 _TIMES = ("2020-01-02T03:04:05", "2100-12-31T23:59:59.123456", "1969-07-20T20:17:40")
+_BASE64: list[Choices] = [("ZGF0YQ==",), ("",), ("/wD+",)]
 _BY_FORMAT: dict[str, list[Choices]] = {
     "date-time": [(f"{_TIMES[0]}Z",), (f"{_TIMES[1]}+05:30",), (f"{_TIMES[2]}Z",)],
-    "iso-date-time": [(text,) for text in _TIMES],
+    "iso-date-time": [(_TIMES[0],), (f"{_TIMES[1]}+05:30", _TIMES[1]), (_TIMES[2],)],
     "date": [(text[:10],) for text in _TIMES],
     "iso-time": [("03:04:05", "03:04:05Z"), ("23:59:59.123456", "23:59:59.123456+05:30")],
     "iso-duration": [("PT60S",), ("PT0S",), ("P400DT1.5S",), ("-PT1S",)],
-    "base64": [("ZGF0YQ==",), ("",), ("/wD+",)],
+    "time": [("03:04:05Z",), ("23:59:59.123456+05:30",)],
+    "duration": [("PT60S",), ("PT0S",), ("P400DT1S",)],
+    **dict.fromkeys(("base64", "byte"), _BASE64),
 }
 _ANY: list[Choices] = [("text",), (1.5,), (True,), ([1],), ({"key": "text"},), (None,)]
 _CHARACTERS = string.ascii_letters + string.digits + string.punctuation + " "
@@ -96,13 +99,14 @@ def _texts(schema: Schema, name: str) -> list[Choices]:
         return [(str(uuid5(NAMESPACE_URL, name)), *_UUID_VERSIONS)]
     if text_format in _BY_FORMAT:
         return _BY_FORMAT[text_format]
-    shortest: int = schema.get("minLength", 0)
+    shortest: int = min(schema.get("minLength", 0), _MAX_LENGTH)
     longest: int = min(schema.get("maxLength", max(256, shortest)), _MAX_LENGTH)
 
     def fitted(text: str) -> str:
         return text.ljust(shortest, "x")[:longest]
 
-    matches = _matching(schema["pattern"], shortest, longest) if "pattern" in schema else []
+    pattern = schema.get("pattern") or schema.get("x-pattern")
+    matches = _matching(pattern, shortest, longest) if pattern else []
     return [
         (*matches[:1], fitted(name), *_COMMON_TEXTS),
         *((text,) for text in matches[1:]),
@@ -138,7 +142,9 @@ def _sample(parsed: Iterable[tuple[object, Any]], turn: int, length: int) -> str
                 text += _sample(argument[-1], turn, length)
             case "MAX_REPEAT" | "MIN_REPEAT":
                 least, most, part = argument
-                text += _sample(part, turn, min(length, 1)) * max(least, min(length, most))
+                times = min(max(least, min(length, most)), _MAX_LENGTH)
+                text += _sample(part, turn, min(length, 1)) * times
+        text = text[: 2 * _MAX_LENGTH]
     return text
 
 

@@ -1,23 +1,14 @@
-"""Generate a few messages of a class that together hold the edge values of all its fields.
-
-Each passes through the class and through `encode`, so it is one that the producer can really send.
-"""
+"""Generate a few values of a schema that together hold the edge values of all its fields."""
 
 import heapq
-import json
 from collections import Counter
 from collections.abc import Callable, Iterator
-from dataclasses import replace
 from functools import partial
 from itertools import count, islice
 from typing import Any, NamedTuple
 
-from postroom.codecs import encode
-from postroom.codecs.serializers import reader
-from postroom.codecs.stable_content import with_sorted_sets
-from postroom.message import Message
 from postroom.operations.contracts.edge_values import edge_values
-from postroom.operations.contracts.schemas import SCHEMAS, ClassSchema, Schema
+from postroom.operations.contracts.schemas import SCHEMAS, Schema
 
 ErrorOf = Callable[[Any], str | None]
 """Returns why the class refuses a value in some place of an otherwise valid event, or None."""
@@ -44,39 +35,34 @@ class _Place(NamedTuple):
 
 
 class Examples:
-    """The example `messages` of a class, the most usual one first."""
+    """The example `values` of a schema, the most usual one first."""
 
-    def __init__(self, cls: Any) -> None:
-        """Generate them; there are none if the class refuses all that were tried."""
-        self._cls = cls
-        schema = ClassSchema(cls, "complete")
-        self._definitions = schema.definitions
+    def __init__(
+        self,
+        root: Schema,
+        definitions: dict[str, Schema],
+        name: str,
+        error_of: ErrorOf,
+        spend: Callable[[int], None] = lambda _: None,
+    ) -> None:
+        """Generate them; there are none if `error_of` refuses all that were tried.
+
+        `spend` is told of the work, and may raise to end it.
+        """
+        self._spend = spend
+        self._definitions = definitions
         self._has_value: dict[tuple[str, str], bool] = {}
         """By field and type: whether the class has accepted a value."""
         self.restricted: dict[str, None] = {}
         """The fields of which a validator has refused an enum member, or any free text."""
-        values = self._variants(_Place(schema.root, cls.__name__), ABSENT, self._error_of)
+        self.values = self._variants(_Place(root, name), ABSENT, error_of)
         refused = (name for (name, _), has_value in self._has_value.items() if not has_value)
         self.refused = list(dict.fromkeys(refused))
         """The fields with a type for which the class accepted no value."""
-        by_payload = {message.payload: message for message in map(self._encoded, values)}
-        self.messages = list(by_payload.values())
-
-    def _encoded(self, data: object) -> Message:
-        event = reader(self._cls)(json.dumps(data).encode())
-        message = encode(event, type=self._cls)
-        return replace(message, payload=with_sorted_sets(message.payload, event))
-
-    def _error_of(self, data: object) -> str | None:
-        try:
-            payload = self._encoded(data).payload
-        except Exception as error:  # noqa: BLE001 - a validator may raise anything
-            return repr(error)
-        # Such a value may be a secret, or differ in each run.
-        return "it fills in a value" if _is_filled_in(data, json.loads(payload)) else None
 
     def _branches(self, place: _Place) -> list[_Place]:
         """Return the members of a union, with null last, or else the place's own type."""
+        self._spend(1)
         schema, name, references = place
         if "$ref" in schema:
             key = schema["$ref"].removeprefix(SCHEMAS)
@@ -107,6 +93,7 @@ class Examples:
         """Return a container of usual values; `size` applies unless its fields are fixed."""
         parts = _fixed_parts(place)
         if parts is None:
+            self._spend(size)
             names = [f"{place.name}{number or ''}" for number in range(size)]
             items = [_item(place)._replace(name=name) for name in names]
             keys = [self._usual(_key(place)._replace(name=name)) for name in names]
@@ -246,15 +233,6 @@ class Examples:
                 yield from ({key: item} for key in keys for item in value.values())
             if parts is None:
                 yield type(value)()
-
-
-def _is_filled_in(given: object, written: object) -> bool:
-    """Return whether the class has replaced an empty value with one of its own."""
-    if isinstance(given, dict) and isinstance(written, dict) and given:
-        return any(_is_filled_in(value, written.get(name)) for name, value in given.items())
-    if isinstance(given, list) and isinstance(written, list) and given:
-        return any(map(_is_filled_in, given, written, strict=False))
-    return given in (None, "", [], {}) and bool(written)
 
 
 def _without_annotations(schema: Schema) -> Schema:

@@ -1,12 +1,13 @@
-"""Find the field behind a failure or a rename, by changing an example and decoding it again.
+"""Find the field behind a failure, a rename or a rounding, by decoding a changed example.
 
 Comparing schemas would not see aliases, validators and upcasters.
 """
 
 import re
 from collections.abc import Callable, Iterator, Sequence
-from difflib import SequenceMatcher
-from typing import Any, NamedTuple
+from decimal import Decimal
+from difflib import get_close_matches
+from typing import Any
 
 from postroom.codecs.roundtrip import walk
 from postroom.operations.contracts.schemas import ClassSchema
@@ -15,8 +16,6 @@ Decode = Callable[[Any], object]
 """Returns the consumer's event for a payload, or raises."""
 _Path = tuple[str, ...]
 """The names of nested fields; lists on the way stand for all their items."""
-
-_SIMILAR = 0.6
 
 
 def failing_field(
@@ -45,23 +44,57 @@ def failing_field(
     return "", bad, error
 
 
-class Unsent(NamedTuple):
-    """A field of the consumer that keeps its default, although an ignored field would fit it."""
+def rounded_fields(payloads: Sequence[Any], decode: Decode) -> list[str]:
+    """Return the fields that are sent as decimal text, and that the consumer reads as floats."""
 
-    path: str
-    candidates: list[str]
-    """Empty if it is sent under its own name, and is lost on the way, as in an upcaster."""
-    is_likely: bool
-    """Whether the names are similar, or else the types are, and no other field is ignored."""
+    def floats(payload: object) -> set[float]:
+        try:
+            return {value for _, value in walk(decode(payload), "") if isinstance(value, float)}
+        except Exception:  # noqa: BLE001 - a validator may raise anything
+            return set()
+
+    fields: dict[str, None] = {}
+    for payload in payloads:
+        read = floats(payload)
+        for path, number, replaced in _decimals(payload, lambda whole: whole):
+            # Another field may have the same value, so a changed one must arrive too.
+            others = (number + 1, number - 1, number / 2) if float(number) in read else ()
+            if any(float(other) in floats(replaced(str(other))) - read for other in others):
+                fields[path[1:]] = None
+    return list(fields)
 
 
-def renamed_fields(payloads: Sequence[Any], cls: Any, decode: Decode) -> Iterator[Unsent]:
-    """Yield the consumer's fields that a sent field would fill if it had their name."""
+def _decimals(
+    value: Any, replaced: Callable[[Any], Any], path: str = ""
+) -> Iterator[tuple[str, Decimal, Callable[[Any], Any]]]:
+    """Yield each decimal text, with a function that returns the payload with another text."""
+    if isinstance(value, str) and re.fullmatch(r"-?[0-9]+\.[0-9]+", value):
+        yield path, Decimal(value), replaced
+    elif isinstance(value, dict | list):
+        for step in value if isinstance(value, dict) else range(len(value)):
+
+            def with_part(part: object, step: Any = step) -> object:
+                changed = value.copy()
+                changed[step] = part
+                return replaced(changed)
+
+            name = f"{path}.{step}" if isinstance(step, str) else path
+            yield from _decimals(value[step], with_part, name)
+
+
+def renamed_fields(
+    payloads: Sequence[Any], cls: Any, decode: Decode
+) -> Iterator[tuple[str, list[str] | None]]:
+    """Yield each field that keeps its default, with the unread fields that would fill it.
+
+    That list is empty if the field is sent under its own name and is lost, as in an upcaster. It
+    is None if the field is not sent and nothing would fill it, as before the producer adds it.
+    """
     definitions = ClassSchema(cls, "received").definitions.values()
     optional = {
-        name: {"type": "null"} in part.get("anyOf", ())
+        name: None
         for schema in definitions
-        for name, part in schema.get("properties", {}).items()
+        for name in schema.get("properties", ())
         if name not in schema.get("required", ())
     }
     if not optional:
@@ -76,21 +109,16 @@ def renamed_fields(payloads: Sequence[Any], cls: Any, decode: Decode) -> Iterato
     ignored = [path for path in unread if path[:-1] not in unread]
     for path in (path for path in ignored if path[-1] in optional):
         if _is_lost(path, payloads, [decode(payload) for payload in payloads]):
-            yield Unsent(".".join(path), [], is_likely=True)
+            yield ".".join(path), []
+    unsent = {name: None for name in optional if all(path[-1] != name for path in sent)}
     for parent in dict.fromkeys(path[:-1] for path in ignored):
         names = [path[-1] for path in ignored if path[:-1] == parent]
-        fitting = {
-            wanted: [name for name in names if _fills(results((*parent, name), wanted), events)]
-            for wanted in optional
-            if (*parent, wanted) not in sent
-        }
-        unsent = {wanted: candidates for wanted, candidates in fitting.items() if candidates}
-        for wanted, candidates in unsent.items():
-            similar = [name for name in candidates if _are_similar(name, wanted)]
-            has_null = {None in _values(payloads, (*parent, name)) for name in candidates}
-            is_only_one = len(names) <= len(unsent) and optional[wanted] in has_null
-            is_likely = bool(similar) or is_only_one
-            yield Unsent(".".join((*parent, wanted)), similar or candidates, is_likely)
+        for wanted in (name for name in optional if (*parent, name) not in sent):
+            fitting = [name for name in names if _fills(results((*parent, name), wanted), events)]
+            if fitting:
+                unsent.pop(wanted, None)
+                yield ".".join((*parent, wanted)), get_close_matches(wanted, fitting) or fitting
+    yield from unsent.items()
 
 
 def _is_lost(path: _Path, payloads: Sequence[Any], events: list[object]) -> bool:
@@ -150,10 +178,3 @@ def _renamed(value: Any, path: _Path, name: str | None) -> Any:
         return value | {path[0]: _renamed(value[path[0]], path[1:], name)}
     others = {key: item for key, item in value.items() if key != path[0]}
     return others if name is None else others | {name: value[path[0]]}
-
-
-def _are_similar(first: str, second: str) -> bool:
-    shorter, longer = sorted(
-        (re.sub(r"[\W_]", "", name).lower() for name in (first, second)), key=len
-    )
-    return shorter in longer or SequenceMatcher(None, shorter, longer).ratio() >= _SIMILAR

@@ -1,20 +1,28 @@
 """Adapt pydantic's schemas to the JSON that Postroom writes, and to draft 7."""
 
+import re
+from enum import Flag
 from typing import Any
 
 from pydantic import TypeAdapter
 from pydantic.json_schema import GenerateJsonSchema
 from pydantic_core import PydanticOmit
 
-_NAMED_SCHEMAS = ("properties", "patternProperties", "$defs")
+from postroom.operations.contracts.keywords import flag_schema, with_portable_pattern
+
+_NAMED_SCHEMAS = ("properties", "$defs")
 _SCHEMA_LISTS = ("anyOf", "oneOf", "allOf", "prefixItems")
 _SINGLE_SCHEMAS = ("items", "additionalProperties", "propertyNames", "not")
 _DROPPED = ("default", "discriminator", "title", "contentSchema")
 """A default may be a secret or the current time. AsyncAPI has a `discriminator` of its own."""
 _BOUNDS = {"ge": "minimum", "gt": "exclusiveMinimum", "le": "maximum", "lt": "exclusiveMaximum"}
+_FLAGS = {"i": re.IGNORECASE, "m": re.MULTILINE, "s": re.DOTALL, "x": re.VERBOSE}
 
 
 class _Received(GenerateJsonSchema):
+    has_codec = False
+    """Such a class sends its computed fields, and times without a zone."""
+
     def emit_warning(self, kind: Any, detail: str) -> None:
         """Stay silent: the warnings are about defaults and discriminators, which are dropped."""
 
@@ -26,8 +34,18 @@ class _Received(GenerateJsonSchema):
 
     def datetime_schema(self, schema: Any) -> dict[str, Any]:
         result = super().datetime_schema(schema)
-        is_naive = schema.get("tz_constraint") == "naive"
-        return _with_format(result, "iso-date-time") if is_naive else result
+        zone = schema.get("tz_constraint", "naive" if self.has_codec else "aware")
+        return _with_format(result, "iso-date-time") if zone == "naive" else result
+
+    def enum_schema(self, schema: Any) -> dict[str, Any]:
+        cls = schema["cls"]
+        return flag_schema(cls) if issubclass(cls, Flag) else super().enum_schema(schema)
+
+    def str_schema(self, schema: Any) -> dict[str, Any]:
+        result = super().str_schema(schema)
+        used = getattr(schema.get("pattern"), "flags", 0)
+        flags = "".join(letter for letter, flag in _FLAGS.items() if used & flag)
+        return result | {"pattern": f"(?{flags}){result['pattern']}"} if flags else result
 
     def time_schema(self, schema: Any) -> dict[str, Any]:
         return _with_format(super().time_schema(schema), "iso-time")
@@ -59,20 +77,20 @@ class _Complete(_Received):
             return super().field_is_required(field, total)
         return self.mode == "validation" or field.get("serialization_exclude_if") is None
 
-
-class _WithoutComputed(_Complete):
-    def computed_field_schema(self, schema: Any) -> dict[str, Any]:  # noqa: ARG002
-        raise PydanticOmit
+    def computed_field_schema(self, schema: Any) -> dict[str, Any]:
+        if not self.has_codec:
+            raise PydanticOmit
+        return super().computed_field_schema(schema)
 
 
 def model_schema(
-    cls: type, mode: str, reference_prefix: str, *, has_computed_fields: bool
+    cls: type, mode: str, reference_prefix: str, *, has_codec: bool
 ) -> tuple[dict[str, Any], dict[str, Any]]:
     """Return the model's schema, and the definitions of the classes in it by name."""
-    writing = _Complete if has_computed_fields else _WithoutComputed
+    base = _Received if mode == "received" else _Complete
     schema = TypeAdapter(cls).json_schema(
         ref_template=reference_prefix + "{model}",
-        schema_generator=_Received if mode == "received" else writing,
+        schema_generator=type(base.__name__, (base,), {"has_codec": has_codec}),
         mode="serialization" if mode == "sent" else "validation",
     )
     converted = _as_draft_7(schema)
@@ -87,6 +105,9 @@ def _as_draft_7(schema: Any) -> Any:
     if not isinstance(schema, dict):
         return schema
     converted = {keyword: value for keyword, value in schema.items() if keyword not in _DROPPED}
+    for pattern, values in converted.pop("patternProperties", {}).items():  # the keys of a dict
+        keys = converted.get("propertyNames", {}) | {"pattern": pattern}
+        converted |= {"propertyNames": keys, "additionalProperties": values}
     for keyword, value in converted.items():
         if keyword in _NAMED_SCHEMAS:
             converted[keyword] = {name: _as_draft_7(part) for name, part in value.items()}
@@ -98,4 +119,4 @@ def _as_draft_7(schema: Any) -> Any:
         converted["anyOf"] = converted.pop("oneOf")
     if "prefixItems" in converted:
         converted["items"] = converted.pop("prefixItems")
-    return converted
+    return with_portable_pattern(converted)

@@ -1,11 +1,13 @@
-"""Read the sent messages of a document that `postroom asyncapi` has written.
+"""Read the messages of an AsyncAPI document; one that Postroom has written brings its examples.
 
-The document is only data: nothing that it names is imported or fetched.
+A document is only data: nothing that it names is imported or fetched.
 """
 
 import json
+from dataclasses import replace
+from functools import partial
 from pathlib import Path
-from typing import Any, NamedTuple
+from typing import Any
 
 import msgspec
 from msgspec import field
@@ -13,10 +15,10 @@ from msgspec import field
 from postroom.codecs.revisions import REVISION
 from postroom.errors import SettingsError
 from postroom.message import Message
+from postroom.operations.contracts.contract import Content, Contract
 from postroom.operations.contracts.document import FORMAT, FORMAT_KEY
+from postroom.operations.contracts.files import read_data
 from postroom.policies.route import Route
-
-_WRITE_IT = "write it with `postroom asyncapi` in the producer's project"
 
 
 class _Operation(msgspec.Struct):
@@ -53,50 +55,37 @@ class _Message(msgspec.Struct):
     examples: list[_Example] = []
 
 
-class Contract(NamedTuple):
-    """One type that a document's application sends to one channel."""
-
-    route: Route
-    """Has the channel's exchange, queue or stream."""
-    template: Message
-    """Has the type, the topic and the revision, but no payload."""
-    described: _Message
-
-    def examples(self) -> list[Message]:
-        """Return the examples, each with an id of its own."""
-        return [
-            Message(
-                id=f"example-{number}",
-                type=self.template.type,
-                topic=self.template.topic,
-                headers=self.template.headers,
-                content_type=self.template.content_type,
-                payload=json.dumps(example.payload, separators=(",", ":")).encode(),
-                key=example.headers.key,
-                version=example.headers.version,
-            )
-            for number, example in enumerate(self.described.examples, 1)
-        ]
-
-
 def read_contracts(path: Path) -> list[Contract]:
-    """Raises SettingsError for a file that is missing, malformed or from another tool."""
+    """Raises SettingsError for a file that is missing, malformed or too large."""
     try:
-        document = json.loads(path.read_bytes())  # which also takes UTF-16, as PowerShell writes
-    except OSError as error:
-        raise SettingsError(f"{path}: cannot be read: {error.strerror}; {_WRITE_IT}") from error
-    except (ValueError, RecursionError) as error:
-        raise SettingsError(f"{path}: not JSON ({error}); {_WRITE_IT}") from error
-    if not isinstance(document, dict) or FORMAT_KEY not in document:
+        return _read(path)
+    except ValueError as error:  # msgspec's errors too
+        raise SettingsError(f"{path}: {error}") from error
+    except ModuleNotFoundError as error:
         raise SettingsError(
-            f"{path}: not an AsyncAPI document of Postroom, whose examples are needed; {_WRITE_IT}"
+            f"{path}: YAML and other tools' documents need the extra `asyncapi`: "
+            "pip install 'postroom[asyncapi]'"
+        ) from error
+
+
+def _read(path: Path) -> list[Contract]:
+    document = read_data(path)
+    if not isinstance(document, dict) or str(document.get("asyncapi"))[:2] not in {"2.", "3."}:
+        raise ValueError(
+            "is not an AsyncAPI document of version 2 or 3; check its field `asyncapi`"
         )
+    if FORMAT_KEY not in document:
+        from postroom.operations.contracts.foreign import foreign_contracts  # noqa: PLC0415 - extra
+
+        return foreign_contracts(path, document)
     if document[FORMAT_KEY] != FORMAT:
-        raise SettingsError(f"{path}: has a newer format; upgrade Postroom to read it")
+        raise ValueError("has a newer format; upgrade Postroom to read it")
     try:
         return _contracts(document)
-    except (ValueError, RecursionError) as error:  # msgspec's errors too
-        raise SettingsError(f"{path}: malformed: {error}; {_WRITE_IT}") from error
+    except ValueError as error:
+        raise ValueError(
+            f"is malformed: {error}; write it again with `postroom asyncapi`"
+        ) from error
 
 
 def _contracts(document: dict[str, Any]) -> list[Contract]:
@@ -115,8 +104,24 @@ def _contracts(document: dict[str, Any]) -> list[Contract]:
                 content_type=described.content_type or "application/json",
                 headers={} if described.revision == 1 else {REVISION: str(described.revision)},
             )
-            contracts.append(Contract(route, template, described))
+            declared = {"key": described.key, "version": described.version}
+            content = partial(_content, described, template)
+            contracts.append(Contract(described.name, route, template, content, declared))
     return contracts
+
+
+def _content(described: _Message, template: Message) -> Content:
+    examples = [
+        replace(
+            template,
+            id=f"example-{number}",
+            payload=json.dumps(example.payload, separators=(",", ":")).encode(),
+            key=example.headers.key,
+            version=example.headers.version,
+        )
+        for number, example in enumerate(described.examples, 1)
+    ]
+    return Content(examples, described.unchecked, described.restricted)
 
 
 def _resolved[T](document: object, value: Any, kind: type[T]) -> T:

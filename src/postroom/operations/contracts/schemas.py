@@ -6,6 +6,7 @@ pydantic model, so these are built from its description of the class.
 
 import inspect
 import re
+from enum import Flag
 from pathlib import PurePath
 from typing import Any, Literal
 
@@ -13,6 +14,7 @@ import msgspec
 from msgspec import inspect as types
 
 from postroom.codecs.serializers import builtin_base, codec_of, is_model
+from postroom.operations.contracts.keywords import flag_schema, with_portable_pattern
 
 Schema = dict[str, Any]
 Mode = Literal["sent", "received", "complete"]
@@ -74,6 +76,8 @@ class ClassSchema:
                 return self._of(kind.type) | (kind.extra_json_schema or {})
             case types.UnionType():
                 return {"anyOf": [self._of(member) for member in kind.types]}
+            case types.EnumType() if issubclass(kind.cls, Flag):
+                return flag_schema(kind.cls)
             case types.EnumType():
                 return {"enum": [member.value for member in kind.cls]}
             case types.LiteralType():
@@ -92,9 +96,14 @@ class ClassSchema:
         if hasattr(kind, "value_type"):
             return self._mapping(kind)
         schema = _SIMPLE.get(type(kind), {}) | _constraints(kind, "Length")
-        if isinstance(kind, types.DateTimeType) and kind.tz is False:
+        # Only a class with a codec can send a time without a zone.
+        if (
+            isinstance(kind, types.DateTimeType)
+            and not kind.tz
+            and (self._has_codec or kind.tz is False)
+        ):
             schema["format"] = "iso-date-time"
-        return schema
+        return with_portable_pattern(schema)
 
     def _mapping(self, kind: Any) -> Schema:
         schema = {"type": "object", "additionalProperties": self._of(kind.value_type)}
@@ -158,7 +167,7 @@ class ClassSchema:
         if cls not in self._keys:
             key = self._keys[cls] = self._new_key(cls)
             schema, nested = model_schema(
-                cls, self._mode, f"{SCHEMAS}{key}.", has_computed_fields=self._has_codec
+                cls, self._mode, f"{SCHEMAS}{key}.", has_codec=self._has_codec
             )
             self.definitions[key] = schema
             self.definitions |= {f"{key}.{name}": part for name, part in nested.items()}
