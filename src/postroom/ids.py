@@ -3,7 +3,8 @@
     app.consumer("orders", ids=ids.body("eventId"), type_from=ids.header("event-type"))
 
 Any function of a `Delivery` works too; it sees the message as the broker delivered it. A message
-without an id is dead-lettered with the reason, because its duplicates cannot be detected.
+without an id is dead-lettered with the reason, because its duplicates cannot be detected; see
+`optional` for a queue that has such messages.
 
 The function runs on the event loop, unless a handler's class uses a schema registry. For `ids` it
 returns a `str` or None; for the other options it may also return an `int` or a `UUID`. If it raises
@@ -128,6 +129,31 @@ def position(delivery: Delivery) -> str | None:
 def native(delivery: Delivery) -> str | None:
     """Return the message's own id, or else its `position`."""
     return own(delivery) or delivery.native_id
+
+
+class OptionalId(FieldRule):
+    """An id rule with which a consumer also handles the messages that have no id."""
+
+    def __init__(self, rule: Ids) -> None:
+        """Read what `rule` reads."""
+        title = f"ids.optional({getattr(rule, '__name__', None) or repr(rule)})"
+        if isinstance(rule, FieldRule):
+            super().__init__(title, rule.read, rule.names)
+        else:
+            super().__init__(title, lambda delivery, _: rule(delivery))
+        self.rule = rule
+
+
+def optional(rule: Ids = own) -> Ids:
+    """Drop duplicates where `rule` finds an id, and handle the other messages at least once.
+
+    A message without an id is known by its `position`. RabbitMQ has none, so there such a message
+    takes effect again if it is redelivered after its commit. A rule that raises still gives a dead
+    letter.
+    """
+    if not callable(rule):
+        raise SettingsError('ids.optional takes a rule, as in ids.optional(ids.body("eventId"))')
+    return OptionalId(rule)
 
 
 def every_delivery(delivery: Delivery) -> str | None:

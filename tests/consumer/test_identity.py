@@ -7,13 +7,16 @@ from contextlib import closing
 from dataclasses import replace
 from datetime import timedelta
 
+import pytest
+
 from postroom import Query, State, events, ids
-from postroom.broker import Delivery
+from postroom.broker import Delivery, Sample
 from postroom.connections import run
 from postroom.consumer.receiving.identifier import Identifier
 from postroom.desk.desk import Desk
-from postroom.errors import BrokerUnavailable, Undecodable
+from postroom.errors import BrokerUnavailable, SettingsError, Undecodable
 from postroom.message import Message
+from postroom.operations.misspellings import similar_id_field
 from tests.consumer.conftest import Billing, OrderPlaced, _message
 
 SOON = timedelta(milliseconds=1)
@@ -107,6 +110,117 @@ async def test_a_native_id_drops_what_is_redelivered_but_no_copy_that_was_sent_a
     await simple.consume(consumer, until=simple.done(4))
 
     assert simple.effects() == [("ann", 1), ("ann", 1), ("ann", 2)]
+
+
+class WithoutPosition:
+    """A delivery as RabbitMQ makes it."""
+
+    native_id = None
+
+    def __init__(self, delivery):
+        self._delivery = delivery
+
+    def __getattr__(self, name):
+        return getattr(self._delivery, name)
+
+
+@pytest.mark.parametrize("mode", ["direct", "broker"])
+@pytest.mark.parametrize(
+    ("rule", "copy"),
+    [(ids.own, order(2, name="own")), (ids.header("request"), order(2, request="r-1"))],
+    ids=["own", "header"],
+)
+async def test_an_optional_id_drops_its_duplicates_and_the_rest_is_handled(
+    simple: Billing, mode, rule, copy
+) -> None:
+    consumer = simple.consumer(ids=ids.optional(rule), mode=mode)
+    await simple.publish(order(1), copy, order(1), copy)
+
+    async with simple.broker.subscribe(consumer.topics, group="billing", prefetch=9) as box:
+        for _ in range(4):
+            await consumer.step(WithoutPosition(await anext(box)))
+
+    assert simple.effects() == [("ann", 1), ("ann", 2), ("ann", 1)]
+
+
+async def test_without_its_optional_id_a_message_is_known_by_its_position(simple: Billing) -> None:
+    consumer = simple.consumer(ids=ids.optional())
+    await simple.publish(order(1), order(2))
+    async with simple.broker.subscribe(consumer.topics, group="billing", prefetch=9) as box:
+        await consumer.step(LostAckDelivery(await anext(box)))
+
+    await simple.consume(consumer, until=lambda: ("ann", 2) in simple.effects())
+
+    assert simple.effects() == [("ann", 1), ("ann", 2)]
+
+
+async def test_without_its_optional_id_a_message_keeps_a_new_one_until_it_is_done(
+    simple: Billing,
+) -> None:
+    identify = Identifier(simple.consumer(ids=ids.optional()))
+    await simple.publish(order(1), order(1))
+    async with simple.broker.subscribe(["shop.order-placed"], group="g", prefetch=2) as box:
+        first = identify(WithoutPosition(await anext(box)))
+        await first.retry(SOON, "not yet")
+        again = identify(WithoutPosition(await anext(box)))
+        await again.ack()
+        copy = identify(WithoutPosition(await anext(box)))
+
+    assert again.message.id == first.message.id != copy.message.id
+
+
+def test_an_optional_id_is_found_where_the_default_rule_finds_it(simple: Billing) -> None:
+    identify = Identifier(simple.consumer(ids=ids.optional()))
+    sent = order(1, **{"NServiceBus.MessageId": "n-1"})
+
+    assert identify.of_sample(Sample(message=sent)).message.id == "n-1"
+    assert identify.of_dead_letter(sent).id == "n-1"
+    assert identify.of_dead_letter(order(1)).id == ""
+
+
+async def test_an_optional_rule_that_fails_gives_a_dead_letter(simple: Billing) -> None:
+    await simple.publish(order(1))
+
+    consumer = simple.consumer(ids=ids.optional(lambda _: 1 / 0))
+    await simple.consume(consumer, until=lambda: simple.count(events.DeadLettered) == 1)
+
+    assert simple.effects() == []
+
+
+async def test_an_optional_rule_handles_an_earlier_dead_letter_without_an_id(
+    simple: Billing,
+) -> None:
+    await simple.publish(order(1))
+    strict = simple.consumer(mode="direct")
+    await simple.consume(strict, until=lambda: simple.count(events.DeadLettered) == 1)
+
+    assert await Desk(simple.store).replay(Query(states=[State.DEAD])) == 1
+    consumer = simple.consumer(ids=ids.optional(), mode="direct")
+    await simple.consume(consumer, until=lambda: simple.count(events.Committed) == 1)
+
+    assert simple.effects() == [("ann", 1)]
+
+
+def test_a_misspelling_in_an_optional_rule_is_found(simple: Billing) -> None:
+    consumer = simple.consumer(ids=ids.optional(ids.header("requst")))
+
+    assert similar_id_field(consumer, order(1, request="r-1")) == "request"
+
+
+@pytest.mark.parametrize("rule", [ids.own, ids.header("request")], ids=["own", "header"])
+def test_only_an_optional_rule_with_a_name_is_reported_for_finding_nothing(
+    simple: Billing, rule
+) -> None:
+    identify = Identifier(simple.consumer(ids=ids.optional(rule)))
+
+    identify.of_sample(Sample(message=order(1)))
+
+    assert bool(identify.counts.unproven) == (rule is not ids.own)
+
+
+def test_optional_needs_a_rule() -> None:
+    with pytest.raises(SettingsError, match="takes a rule"):
+        ids.optional("eventId")
 
 
 async def test_a_function_finds_the_id_and_one_that_fails_stops_nobody(simple: Billing) -> None:

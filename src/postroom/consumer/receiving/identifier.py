@@ -39,7 +39,7 @@ from postroom.consumer.receiving.rules import Rules, Warn, as_sensitive
 from postroom.consumer.result import Action
 from postroom.consumer.versions import ParkGaps
 from postroom.errors import CodecUnavailable, Undecodable
-from postroom.ids import every_delivery, own
+from postroom.ids import OptionalId, every_delivery, own
 from postroom.message import Message, is_sensitive, new_id, with_identity
 from postroom.policies.retry import RetryAfter
 from postroom.policies.route import task_name
@@ -67,6 +67,10 @@ class Identifier:
         skips: Skips | None = None,
     ) -> None:
         self.counts = counts or RuleCounts(options)
+        self._is_id_optional = False
+        while isinstance(options.ids, OptionalId):
+            self._is_id_optional = True
+            options = replace(options, ids=options.ids.rule)
         self._skips = skips
         self._options = options
         self._handlers = options.handlers
@@ -81,7 +85,7 @@ class Identifier:
         self._rules = Rules(options, self._warn_later if self._may_block else warn, self.counts)
         self._copied_headers = CopiedHeaders(options, self._rules.warn)
         self._has_topics = any(topic for _, topic in self._handlers.types())
-        self._requeued = RequeuedIds() if options.ids is every_delivery else None
+        self._requeued = RequeuedIds()
         self._has_source = options.source != Source()
         self._reads_foreign_format = self._has_source or any(
             (options.type_from, options.key_from, options.version_from)
@@ -91,7 +95,9 @@ class Identifier:
         self._ignored_so_far: int | None = 0
         """None once a delivery was not ignored."""
         self._ignored_failures = 0
-        self.has_rules = self._reads_foreign_format or options.ids is not own
+        self.has_rules = (
+            self._reads_foreign_format or self._is_id_optional or options.ids is not own
+        )
         self._expects_keys = options.key_from is not None or options.handlers.declares_keys
         self.is_active = self.has_rules or self._decodes_keys or self._handlers.has_declarations
         """Whether a rule or a class can add anything to a message's own fields."""
@@ -198,7 +204,7 @@ class Identifier:
     def of_dead_letter(self, message: Message) -> Message:
         """Identify a broker's dead letter; it keeps an id of its own, which commands may name."""
         identified = self._by_rules(_as_delivery(Sample(message=message)))
-        if message.id or identified.has_placeholder_id or self._requeued is not None:
+        if message.id or identified.has_placeholder_id or identified.stable_name is not None:
             return replace(identified.message, id=message.id)
         return identified.message
 
@@ -229,9 +235,12 @@ class Identifier:
         if not has_own_id and self._options.ids is own and not flaw(message):
             senders_id = sender_id(message)
         message_id = senders_id or _try_rule(errors, self._id_of, delivery, body)
+        requeued = self._requeued if message_id == "" else None
+        if requeued is not None:
+            message_id = (delivery.redelivered and requeued.take(delivery.message)) or str(new_id())
         # A dead letter still needs an id to be stored under.
         message = fit_to_row(message, message_id or delivery.native_id or str(new_id()))
-        identified = IdentifiedDelivery(delivery, message, requeued=self._requeued)
+        identified = IdentifiedDelivery(delivery, message, requeued=requeued)
         if senders_id:
             identified.former_id = broker_id_if_repeated(delivery)
         if self._waits_for_class(message, body, errors):
@@ -340,11 +349,17 @@ class Identifier:
             body.is_guess = name is not None and lacks_protobuf_class(self._handlers, typed)
 
     def _id_of(self, delivery: Delivery, body: Body) -> str:
-        if self._requeued is not None and delivery.redelivered:
-            assigned = self._requeued.take(delivery.message)
-            if assigned is not None:
-                return assigned
-        return self._rules.id_of(delivery, body)
+        """Return the id; empty if the delivery is to get a new one."""
+        if self._options.ids is every_delivery:
+            return ""
+        try:
+            return self._rules.id_of(delivery, body)
+        except UnidentifiedError as error:
+            if not (error.lacks_id and self._is_id_optional):
+                raise
+        if self._options.ids is own:  # it has no name that could be misspelled
+            body.found_by += ("ids",)
+        return delivery.native_id or ""
 
     def _explained(self, error: UnidentifiedError, message: Message) -> UnidentifiedError:
         """Return a copy without frames, with the text of a rule's exception if it is safe."""
@@ -437,8 +452,8 @@ class Identifier:
         message = self._with_fields(delivery, body, errors)
         has_fields = not errors
         message_id = None
-        if has_fields and original.has_placeholder_id and self._requeued is None:
-            message_id = _try_rule(errors, self._rules.id_of, delivery, body)
+        if has_fields and original.has_placeholder_id:
+            message_id = _try_rule(errors, self._id_of, delivery, body)
         if self._waits_for_class(message, body, errors):
             return stored
         if errors:

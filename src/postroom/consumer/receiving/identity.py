@@ -34,6 +34,8 @@ class UnidentifiedError(Undecodable):
     action: Action = "dead"
     """What the consumer's `errors` say about it."""
     lacks_type = False
+    lacks_id = False
+    """Whether the id rule has worked, and found nothing."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -134,7 +136,7 @@ class IdentifiedDelivery:
 
 
 class RequeuedIds:
-    """The ids of requeued messages, for `every_delivery`, which gives each delivery a new id.
+    """The ids of requeued messages, for the rules that give a delivery a new id.
 
     Reusing the id on redelivery makes it possible to count a message's failures. Identical messages
     may swap ids, which is harmless because none of them has taken effect.

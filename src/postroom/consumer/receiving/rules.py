@@ -111,14 +111,15 @@ class Rules:
             raise _error(f"it has no id that could be read: {why}")
         if rule is own and _COPIED_ID in message.headers:
             options = "`ids`" if self._has_source else "`source` and `ids`"
-            raise _error(
+            raise _no_id(
                 "it has no id of its own: another program has copied Postroom's headers to this "
                 f"body; set {options} on the consumer to take the id from elsewhere"
             )
         tried = "" if rule in (own, native, every_delivery) else f" by {rule_title(rule)}"
-        raise _error(
+        raise _no_id(
             f"it has no id{tried}, so duplicates cannot be detected; unless the message is "
-            "malformed, set `ids` on the consumer to take the id from elsewhere"
+            "malformed, set `ids` on the consumer to take the id from elsewhere, or use "
+            "`ids.optional` to handle it at least once"
         )
 
     def type_of(self, delivery: Delivery, body: Body) -> str:
@@ -396,6 +397,12 @@ def _version(text: str | None) -> int | None:
     except ValueError:
         return None
     return number if -INT64_LIMIT <= number < INT64_LIMIT else None
+
+
+def _no_id(reason: str) -> UnidentifiedError:
+    error = _error(reason)
+    error.lacks_id = True
+    return error
 
 
 def _error(reason: str) -> UnidentifiedError:
