@@ -71,7 +71,6 @@ nav:
       - guides/sqlalchemy.md
       - guides/alembic.md
   - Existing systems:
-      - guides/existing-system.md
       - guides/existing-consumer.md
       - guides/existing-producer.md
       - guides/existing-formats.md

@@ -98,8 +98,8 @@ def test_the_old_tables_the_producer_and_the_consumer(rabbitmq, tmp_path):
     def shell(command):
         return run(f"AMQP_URL='{rabbitmq}' {command}", tmp_path)
 
-    billing = tmp_path / "billing.py"
-    billing.write_text(billing.read_text().replace("billing.db", "orders.db"))
+    service = tmp_path / "service.py"
+    service.write_text(service.read_text().replace("billing.db", "orders.db"))
     with closing(sqlite3.connect("orders.db")) as database:
         database.executescript(OLD_TABLES)
     with pika.BlockingConnection(pika.URLParameters(rabbitmq.partition("?")[0])) as connection:

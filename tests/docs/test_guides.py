@@ -9,7 +9,6 @@ from tests.support.postgresql import database
 
 TESTED_ELSEWHERE = {"application", "django", "fastapi", "incident", "recipes"}
 WITHOUT_A_PROGRAM = {
-    "existing-system",  # leads to three other guides
     "runbook",  # examines the program of `failures`
 }
 EXPLAINED = {
@@ -56,6 +55,10 @@ def needs_servers(guide):
 @pytest.mark.parametrize("guide", GUIDES)
 def test_a_guide_opens_with_a_program_and_its_output(guide):
     assert {step.language for step in opening(guide)} >= {"python", "console"}
+
+
+def test_the_opening_of_the_guide_for_a_port_is_the_whole_page():
+    assert opening("existing-consumer") == list(blocks("docs/guides/existing-consumer.md"))
 
 
 @pytest.mark.soak
