@@ -4,6 +4,7 @@ import json
 import re
 import shlex
 import shutil
+import signal
 import subprocess
 import sys
 import textwrap
@@ -12,9 +13,10 @@ from pathlib import Path
 import pytest
 
 from postroom.lab.servers import rabbitmq
+from postroom.lab.servers.postgresql import free_port
 from tests.deployment import compose
 from tests.observe.prometheus import ALERTS, program, promtool
-from tests.support.manual import blocks, environment, matches, refused, run_console
+from tests.support.manual import blocks, environment, matches, refused, run, run_console
 from tests.support.servers import missing
 
 README = "examples/two_services/README.md"
@@ -30,8 +32,16 @@ def block_with(text):
     return next(block.text for block in blocks(README) if text in block.text)
 
 
+def orders_with(variables):
+    """Return the README's orders and commands; `variables` is the line that prepares `postroom`."""
+    text = block_with("/orders/42 --json") + block_with("/orders/43 --json")
+    text = text.replace("$ postroom", f"$ {variables} && postroom")
+    # A busy machine needs longer than a reader's.
+    return text.replace("sleep 2", "sleep 10").replace("curl", "curl --noproxy '*'")
+
+
 def copy_of_example(folder):
-    installed = shutil.ignore_patterns(".venv", ARCHIVE)
+    installed = shutil.ignore_patterns(".venv", "*.db*", ARCHIVE)
     return shutil.copytree(compose.EXAMPLE, folder / "example", ignore=installed)
 
 
@@ -161,17 +171,45 @@ def test_the_tests_of_the_example_pass(tmp_path, monkeypatch):
     run_console(block_with("-m pytest"), copy_of_example(tmp_path))
 
 
+def test_start_sh_names_a_missing_archive(tmp_path):
+    script = copy_of_example(tmp_path) / "start.sh"
+
+    done = subprocess.run([script], capture_output=True, text=True, check=False)
+
+    assert done.returncode == 1
+    assert f"{ARCHIVE} is missing; README.md" in done.stderr
+
+
 @pytest.mark.soak
 @pytest.mark.slow
 @pytest.mark.timeout(600)
-def test_a_copy_installs_its_requirements_and_passes_its_tests(tmp_path):
-    install = block_with("pip install").replace("~/postroom", shlex.quote(str(compose.ROOT)))
-    script = f"{install}python -m pytest -q"
-    options = {"cwd": copy_of_example(tmp_path), "env": environment(), "text": True}
+def test_a_copy_starts_with_one_command_and_passes_its_tests(tmp_path):
+    copy = copy_of_example(tmp_path)
+    ports = {port: str(free_port()) for port in ("8000", "8001", "8025")}
 
-    printed = subprocess.check_output(["/bin/sh", "-ec", script], **options)
+    def on_free_ports(text):
+        return re.sub("|".join(ports), lambda port: ports[port[0]], text)
 
-    assert re.search(r"\b\d+ passed", printed)
+    for name in ("Procfile", "local.env"):
+        (copy / name).write_text(on_free_ports((copy / name).read_text()))
+    run(block_with("archive HEAD").replace("~/postroom", shlex.quote(str(compose.ROOT))), copy)
+    (command,) = re.findall(r"\| Only Python \| `(.+?)`", (copy / "README.md").read_text())
+    options = {"cwd": copy, "env": environment(), "stdout": subprocess.PIPE, "text": True}
+
+    with subprocess.Popen([command], **options) as example:
+        try:
+            printed = ""
+            while not all(f"http://127.0.0.1:{port}" in printed for port in ports.values()):
+                line = example.stdout.readline()
+                assert line, printed
+                printed += line
+            run_console(on_free_ports(orders_with(". ./local.env")), copy)
+        finally:
+            example.send_signal(signal.SIGINT)
+            printed = example.communicate()[0]
+
+    assert printed.count(" stopped (rc=") == 5, printed
+    run_console(block_with("-m pytest").replace("$ ", "$ . .venv/bin/activate && "), copy)
 
 
 @pytest.mark.soak
@@ -195,12 +233,9 @@ def test_make_example_and_the_commands_of_the_readme(tmp_path):
             assert matches(shown, printed), printed
             shop = re.search(r"(http://\S+)/docs", printed)[1]
             payments = re.search(r"(http://\S+)/charges", printed)[1]
-            text = block_with("/orders/42 --json") + block_with("/orders/43 --json")
+            text = orders_with(f". {tmp_path}/billing-worker.env")
             text = text.replace("http://127.0.0.1:8000", shop)
             text = text.replace("http://127.0.0.1:8001", payments)
-            text = text.replace("$ postroom", f"$ . {tmp_path}/billing-worker.env && postroom")
-            # A busy machine needs longer than a reader's.
-            text = text.replace("sleep 2", "sleep 10").replace("curl", "curl --noproxy '*'")
             run_console(text, compose.EXAMPLE)
         finally:
             example.terminate()
