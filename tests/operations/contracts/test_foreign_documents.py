@@ -139,6 +139,7 @@ TYPES = {
         "dict[str, float]",
         "dict[str, int]",
     ),
+    "empty object": (field("{type: object, additionalProperties: false}"), "dict", "list"),
     "recursion": (
         field(reference("Tree"), Tree=TREE),
         "list[list]",

@@ -105,7 +105,11 @@ class _Reducer:
 
     def _with_reduced_parts(self, schema: Schema) -> Schema:
         result = dict(schema)
-        if schema.get("type") == "object" and ("properties" in schema or "required" in schema):
+        is_closed = (
+            schema.get("additionalProperties") is False and "patternProperties" not in schema
+        )
+        has_fields = is_closed or "properties" in schema or "required" in schema
+        if schema.get("type") == "object" and has_fields:
             other = schema.get("additionalProperties", {})
             listed = schema.get("properties", {})
             unlisted = {name: other for name in schema.get("required", ()) if name not in listed}
