@@ -5,6 +5,7 @@ from dataclasses import dataclass
 
 import pytest
 
+from tests.brokers.redis.fixtures import forget
 from tests.changes.application import Service
 from tests.changes.system import System
 from tests.support import kafka, postgresql, rabbitmq
@@ -14,13 +15,14 @@ from tests.support.servers import (
     needed,
     postgresql_servers,
     rabbitmq_servers,
+    redis_servers,
 )
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Broker:
     url: str
-    sandbox: kafka.Sandbox | rabbitmq.Sandbox
+    sandbox: kafka.Sandbox | rabbitmq.Sandbox | None
 
 
 @pytest.fixture(params=needed(postgresql_servers(), "PostgreSQL"))
@@ -37,6 +39,10 @@ def prefix():
 @pytest.fixture
 def new_broker(prefix):
     def create(kind):
+        if kind == "redis":
+            url = servers[0].url if (servers := redis_servers()) else missing("Redis")
+            stack.callback(forget, url, f"{prefix}test")
+            return Broker(url=f"{url}?prefix={prefix}test", sandbox=None)
         servers = rabbitmq_servers() if kind == "rabbitmq" else kafka_servers()
         url = servers[0].url if servers else missing({"rabbitmq": "RabbitMQ"}.get(kind, "Kafka"))
         if kind == "rabbitmq":

@@ -124,7 +124,7 @@ class System:
     def stop(self, role):
         for process in self._processes[role]:
             process.terminate()
-        assert {process.wait(_TIMEOUT) for process in self._processes[role]} == {0}
+        assert {process.wait(_TIMEOUT) for process in self._processes[role]} <= {0}
         del self._processes[role]
 
     def deploy(self, role):

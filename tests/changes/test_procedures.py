@@ -274,24 +274,54 @@ def test_rename_a_route(follow, system, shop):
     system.check_health()
 
 
-@procedure("Change a topic")
-def test_change_a_topic(follow, system, shop):
-    both, last = with_second_route(shop, topic=f"{shop.prefix}orders")
-    system.begin(*releases(shop, replace(both, reads_old_topics=True), last))
+def old_topics_step(system, topic):
+    def are_empty():
+        queues = system.status("workers")["broker"]["queues"]
+        return not any(each["ready"] for each in queues if each["topic"] != topic)
 
-    def wait_for_old_topics():
-        def are_empty():
-            queues = system.status("workers")["broker"]["queues"]
-            old = [each for each in queues if each["topic"] != last.routes[0]["topic"]]
-            return not any(each["ready"] for each in old)
-
+    def wait():
         system.deploy("workers")  # a new worker would read an old backlog beside the new topic
         system.until(are_empty)
 
-    follow({"caught up with the old topic": wait_for_old_topics})
+    return {"caught up with the old topic": wait}
+
+
+@procedure("Change a topic")
+def test_change_a_topic(follow, system, shop):
+    topic = f"{shop.prefix}orders"
+    both, last = with_second_route(shop, topic=topic)
+    system.begin(*releases(shop, replace(both, reads_old_topics=True), last))
+
+    follow(old_topics_step(system, topic))
     system.finish()
 
     system.check("orders", order="kind")
+    system.check_health()
+
+
+@procedure("Join topics")
+@pytest.mark.parametrize("broker", ["kafka", "redis"], indirect=True)
+@pytest.mark.parametrize("handled", [BOTH, ["placed"]], ids=["backlogs", "new-type"])
+def test_join_topics(follow, system, shop, handled):
+    topic = f"{shop.prefix}orders"
+    both, last = with_second_route(shop, topic=topic)
+    old = replace(shop, consumers={"orders": handled})
+    system.write(*releases(old, replace(both, reads_old_topics=True), last))
+    system.run("postroom init")
+    system.run("postroom topology --apply")
+    system.start("workers")
+    system.stop("workers")  # as after the refusal; the old topics now collect backlogs
+    system.start("relays")
+    system.start_producer()
+    for _ in range(4):
+        system.await_traffic()
+    system.producer.interval = 1  # the backlog grows during the pause, and must drain in time
+    system.next_release()
+
+    follow(old_topics_step(system, topic))
+    system.finish()
+
+    system.check("orders", order="key")
     system.check_health()
 
 

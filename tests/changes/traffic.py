@@ -11,7 +11,6 @@ from tests.changes.application import Application
 KINDS = ("placed", "paid")
 ENTITIES = ("1", "2", "3", "waiting-paid", "dead-paid", "dead-placed")
 """The last three fail for the kind in their name, and their later messages are held."""
-_INTERVAL = 0.2
 
 
 class Producer:
@@ -20,6 +19,7 @@ class Producer:
     def __init__(self, service, first_number):
         self.ledger = []
         """The committed messages as (kind, entity, number), in order."""
+        self.interval = 0.2
         self.replacement = None
         """If a list, it gets the messages in place of Postroom."""
         self._application = Application(service)
@@ -47,7 +47,7 @@ class Producer:
             self._running.result()
 
     def _keep_putting(self):
-        while not self._stopping.wait(_INTERVAL):
+        while not self._stopping.wait(self.interval):
             self._put(None, ENTITIES)
 
     def _put(self, kind, entities, **options):

@@ -160,8 +160,9 @@ def split_keys(options: ConsumerOptions, broker: object) -> Problem | None:
             return Problem(
                 problem=f"the types {names} have the key {derived.key!r}, but arrive on several "
                 f"topics ({topics}), and this broker keeps a key's order only within a topic",
-                fix="give the types one `topic` in their route or in @message (in a running "
-                "system, follow docs/guides/changing.md#change-a-topic). If their keys are "
+                fix="give the types one `topic` in their route or in @message. In a running "
+                "system, pause the consumer first and follow docs/guides/changing.md#join-topics, "
+                "or one topic's backlog overtakes another's. Only if the types' keys are "
                 f"unrelated, name each type's current topic, as in topic={derived.topic!r}. If the "
                 "order does not matter, give the consumer ordered=False",
             )
