@@ -132,9 +132,8 @@ def test_restoring_a_consumers_database(apps, backup):
     backup.take()
     apps.send(2, 3, 4)
     apps.bill()
-    apps.succeed(
-        "--app=shop:app", "erase", "--key=customer-42", "--consumer=billing:consumer", "--yes"
-    )
+    erase = ("erase", "--key=customer-42", "--consumer=billing:consumer", "--unsent=discard")
+    apps.succeed("--app=shop:app", *erase, "--yes")
     apps.succeed("--app=billing:app", "dead", "discard", "--from=billing", "--key=customer-1", "-y")
     refused.clear()
     apps.send(5)
