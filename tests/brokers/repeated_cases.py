@@ -40,6 +40,7 @@ SLOW_CASES = (
     "test_a_close_during_a_publish_loses_nothing",
     "test_a_consumer_that_is_slow_but_not_frozen_keeps_its_deliveries",
     "test_a_delayed_retry_outlasts_its_client",
+    "test_a_group_receives_from_many_topics",
     "test_a_large_batch_arrives_whole_and_in_order",
     "test_a_message_outlasts_many_redeliveries",
     "test_a_retry_holds_its_key_for_the_next_consumer",
@@ -47,7 +48,10 @@ SLOW_CASES = (
     "test_an_answer_in_an_outage_loses_nothing",
     "test_an_answer_sends_no_copy_to_another_group",
     "test_an_unusual_message_is_refused_or_arrives_unchanged",
+    "test_groups_with_similar_names_each_get_a_message",
     "test_only_the_selected_dead_letter_is_taken",
     "test_several_deliveries_of_a_key_come_again_in_order",
+    "test_the_groups_of_tenants_have_their_own_dead_letters",
+    "test_topics_with_similar_names_are_kept_apart",
 )
 """Each waits for a lease, a delay or a timeout, or makes many requests."""

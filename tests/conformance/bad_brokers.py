@@ -1,10 +1,12 @@
 """Broker drivers with one defect each, in the driver, its subscription or its delivery."""
 
 import asyncio
+import re
 import sys
 from collections import defaultdict
 from contextlib import nullcontext, suppress
 from dataclasses import replace
+from itertools import accumulate
 
 from postroom.errors import (
     BrokerUnavailable,
@@ -16,9 +18,11 @@ from postroom.errors import (
 from tests.conformance.running import Defects
 from tests.conformance.simulated_broker import (
     LEASE,
+    MAX_BYTES,
     MAX_HEADERS,
     Delivery,
     Driver,
+    Group,
     Record,
     Subscription,
     now,
@@ -33,6 +37,9 @@ SLOW_CONSUMER = "a_consumer_that_is_slow_but_not_frozen_keeps_its_deliveries"
 LARGE_BATCH = "a_large_batch_arrives_whole_and_in_order"
 UNUSUAL = "an_unusual_message_is_refused_or_arrives_unchanged"
 SEVERAL = "several_deliveries_of_a_key_come_again_in_order"
+SIZES = "payloads_of_all_sizes_arrive_whole_and_in_order"
+GROUP_NAMES = "groups_with_similar_names_each_get_a_message"
+TOPIC_NAMES = "topics_with_similar_names_are_kept_apart"
 
 
 def driver_with(part):
@@ -295,6 +302,105 @@ class GivesUpABatchForOneMessage(Driver):
 class TreatsThePayloadAsText(Driver):
     def encode(self, message):
         return replace(message, payload=message.payload.decode(errors="ignore").encode())
+
+
+@caught_by(SIZES, "a key was reordered")
+class SendsLargePayloadsLast(Driver):
+    async def send_all(self, messages, deadline):
+        in_turn = sorted(messages, key=lambda message: len(message.payload) > MAX_BYTES // 2)
+        results = dict(
+            zip(map(id, in_turn), await super().send_all(in_turn, deadline), strict=True)
+        )
+        return [results[id(message)] for message in messages]
+
+
+@caught_by(SIZES, "were lost")
+class DropsWhatExceedsTheSizeOfARequest(Driver):
+    async def send_all(self, messages, deadline):
+        sizes = accumulate(len(message.payload) for message in messages)
+        fitting = sum(size < 2 * MAX_BYTES for size in sizes)
+        results = await super().send_all(messages[:fitting], deadline)
+        return results + [None] * (len(messages) - fitting)
+
+
+@caught_by(UNUSUAL, "the message was changed")
+class CutsALongType(Driver):
+    def encode(self, message):
+        return replace(message, type=message.type[:128])
+
+
+# Names
+
+
+class RenamesGroups(Driver):
+    def subscribe(self, topics, *, group, prefetch):
+        return super().subscribe(topics, group=self.renamed(group), prefetch=prefetch)
+
+
+@caught_by(GROUP_NAMES, "were lost")
+class CutsAGroupAtItsTenant(RenamesGroups):
+    def renamed(self, group):
+        return group.partition("@")[0]
+
+
+@caught_by(GROUP_NAMES, "were lost")
+class CutsALongGroup(RenamesGroups):
+    def renamed(self, group):
+        return group[:80]
+
+
+@caught_by(GROUP_NAMES, "were lost")
+class ReplacesPunctuationInAGroup(RenamesGroups):
+    def renamed(self, group):
+        return re.sub(r"\W", "-", group)
+
+
+@caught_by("the_groups_of_tenants_have_their_own_dead_letters", "share their dead letters")
+class SharesDeadLettersBetweenTenants(Driver):
+    def subscribe(self, topics, *, group, prefetch):
+        shared = self.server.groups.setdefault(group.partition("@")[0], Group())
+        self.server.groups.setdefault(group, Group(dead=shared.dead))
+        return super().subscribe(topics, group=group, prefetch=prefetch)
+
+
+class MatchesTopics(Driver):
+    async def send(self, message, deadline):
+        for group in self.server.groups.values():
+            if any(self.matches(topic, message.topic) for topic in group.topics):
+                group.topics.add(message.topic)
+        return await super().send(message, deadline)
+
+
+@caught_by(TOPIC_NAMES, "two topics were confused")
+class SubscribesToAPrefix(MatchesTopics):
+    def matches(self, subscribed, topic):
+        return topic.startswith(f"{subscribed}.")
+
+
+@caught_by(TOPIC_NAMES, "two topics were confused")
+class CutsALongTopic(MatchesTopics):
+    def matches(self, subscribed, topic):
+        return subscribed[:128] == topic[:128]
+
+
+@caught_by("a_group_receives_from_many_topics", "RefusedForNow")
+class SubscribesToOnlyTenTopics(Driver):
+    def subscribe(self, topics, **options):
+        return super().subscribe(topics[:10], **options)
+
+
+@caught_by("long_ids_that_differ_at_the_end_are_no_duplicates", "were lost")
+class DeduplicatesByTheStartOfAnId(Driver):
+    sent = frozenset()
+
+    async def send(self, message, deadline):
+        name = message.id[:128], *message.headers.items()
+        if name in self.sent:
+            return None
+        result = await super().send(message, deadline)
+        if result is None:
+            self.sent |= {name}
+        return result
 
 
 # Receiving

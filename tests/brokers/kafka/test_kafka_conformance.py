@@ -60,7 +60,8 @@ class Hooks(BrokerHooks):
     async def dead_letters(self, broker: Broker, group: str) -> Sequence[tuple[Message, str]]:
         """Read the topic of dead letters."""
         del broker
-        return dead_letters(self.sandbox.servers, f"{self.sandbox.prefix}{group}.dead")
+        topic = f"{self.sandbox.prefix}{group.replace('@', '.')}.dead"
+        return dead_letters(self.sandbox.servers, topic)
 
 
 @pytest.mark.soak_cases(*PLAIN_FIELDS, *LATE_ANSWERS, *SLOW_CASES)

@@ -85,15 +85,16 @@ async def bus():
 
 @pytest.mark.soak
 @pytest.mark.parametrize(
-    ("policy", "code", "output"), [("root", 0, "2 passed"), ("send", 4, "Manage")]
+    ("policy", "code", "output"), [("root", 0, "4 passed"), ("send", 4, "Manage")]
 )
 async def test_the_documented_command_runs_and_cleans_up(bus, tmp_path, policy, code, output):
     port = bus.url.rpartition("=")[2]
     module = "postroom.testing.conformance.own_namespace"
+    selection = "only_subscribed or (topics_with_similar_names and words)"
 
     ended = await asyncio.to_thread(
         subprocess.run,
-        [sys.executable, "-m", "pytest", "--tb=short", "--pyargs", module, "-k", "only_subscribed"],
+        [sys.executable, "-m", "pytest", "--tb=short", "--pyargs", module, "-k", selection],
         cwd=tmp_path,
         env={
             **os.environ,

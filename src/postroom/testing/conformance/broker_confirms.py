@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 
 from postroom.broker import with_defaults
-from postroom.codecs.validation import MAX_KEY_BYTES
+from postroom.codecs.validation import MAX_KEY_BYTES, MAX_TYPE_BYTES
 from postroom.errors import NotAttempted, RefusedForGood
 from postroom.testing.conformance.broker_stage import (
     TIMEOUT,
@@ -25,6 +25,7 @@ _OVER_COMMON_LIMITS: dict[str, dict[str, Any]] = {
     "many headers": {"headers": {f"h{number}": "v" for number in range(300)}},
     "long header": {"headers": {"h": "v" * 20_000}},
     "long key": {"key": "k" * MAX_KEY_BYTES},
+    "long type": {"type": "t" * MAX_TYPE_BYTES},
     "control characters": {"headers": {"h": " a\r\nb\t\x01 "}},
 }
 

@@ -1,6 +1,7 @@
 """Test `publish`: confirms, ordering, limits, and that messages arrive unchanged."""
 
 import asyncio
+import random
 from dataclasses import replace
 from datetime import UTC, datetime, timedelta
 from typing import Any
@@ -17,6 +18,7 @@ from postroom.testing.conformance.broker_stage import (
     BrokerHooks,
     Stage,
     drain,
+    ids_of,
     receive,
     receive_all,
 )
@@ -124,6 +126,26 @@ class LimitTests(BrokerHooks):
 
         async with stage.subscribe() as deliveries:
             assert (await receive(deliveries)).message == large
+
+    async def test_payloads_of_all_sizes_arrive_whole_and_in_order(self, stage: Stage) -> None:
+        """Drivers compress, split or offload by size, and the batch exceeds one message's limit."""
+        await stage.found()
+        largest = min(stage.features.max_message_bytes or 2**22, 2**22)
+        sizes = [size for step in range(0, 12, 2) for size in (largest >> step, step)] + [largest]
+        data = random.Random(1).randbytes  # noqa: S311 - test data
+        batch = [
+            replace(stage.message(str(number), key="k"), payload=data(size))
+            for number, size in enumerate(sizes)
+        ]
+
+        await stage.publish(*batch)
+
+        async with stage.subscribe() as deliveries:
+            arrived = await receive_all(deliveries, ids_of(batch))
+        assert stage.order_of(ids_of(arrived)) == stage.order_of(ids_of(batch)), (
+            "a key was reordered"
+        )
+        assert [each.id for each in batch if each not in arrived] == [], "a payload was changed"
 
     async def test_a_larger_one_is_refused_for_good_and_others_are_not(self, stage: Stage) -> None:
         await stage.found()

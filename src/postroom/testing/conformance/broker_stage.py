@@ -106,6 +106,8 @@ class Stage:
         self.broker = hooks.make_broker(directory)
         self.topic = f"orders-{uuid4().hex}"
         """A topic that is unique to this test."""
+        self.found_topics: set[str] = set()
+        """The other topics that `found` has created, for a fixture that deletes them."""
         self._clients = [self.broker]
 
     @property
@@ -190,7 +192,7 @@ class Stage:
         """Create the groups in the broker, so that they receive every message from now on."""
         for group in groups or ("billing",):
             async with self.subscribe(group, topics=topics):
-                pass
+                self.found_topics.update(topics or ())
 
 
 async def receive(deliveries: Deliveries) -> Delivery:

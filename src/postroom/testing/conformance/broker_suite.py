@@ -10,7 +10,9 @@ The suite fails a driver that does any of the following:
 - It confirms a publish that timed out, was interrupted by `close`, or was unroutable.
 - It mixes up results, cuts off a large batch, or gives up a batch for one message.
 - It drops a replay as a duplicate, or gives the messages of two topics one `native_id`.
+- It sends payloads in the order of their sizes, or changes a large one.
 - It changes a field in a publish, a retry or a dead letter.
+- It confuses similar or long names of groups, topics or messages, or serves only the first few.
 - It acknowledges on receipt, cumulatively, or when it leaves.
 - It drops a released, retried or rejected message, or copies it to another group.
 - With `features.ordered_by_key`, it reorders a key or gives it to two consumers.
@@ -30,6 +32,7 @@ from postroom.testing.conformance.broker_confirms import ConfirmTests
 from postroom.testing.conformance.broker_dead_letters import DeadLetterTests, DeployTests
 from postroom.testing.conformance.broker_faults import FaultTests
 from postroom.testing.conformance.broker_leases import LeaseTests
+from postroom.testing.conformance.broker_names import NameTests
 from postroom.testing.conformance.broker_ordering import KeyOrderTests
 from postroom.testing.conformance.broker_parts import PartTests
 from postroom.testing.conformance.broker_publishing import (
@@ -59,6 +62,7 @@ class BrokerSuite(
     LeaseTests,
     FaultTests,
     PartTests,
+    NameTests,
 ):
     """Every test that a broker must pass; subclass it once and define its hooks.
 

@@ -74,8 +74,9 @@ class ServiceBusSuite(BrokerSuite):
     async def _own_topics(self, _management: Management, stage: Stage) -> AsyncIterator[None]:
         stage.topic = f"postroom-test-{uuid4().hex}"
         yield
-        for suffix in ("", "-other", "-wanted", "-new"):
-            await _delete(_management, stage.topic + suffix)
+        usual = (stage.topic + suffix for suffix in ("", "-other", "-wanted", "-new"))
+        for topic in stage.found_topics.union(usual):
+            await _delete(_management, topic)
 
     async def test_a_topic_without_groups_takes_messages_or_says_no(self, stage: Stage) -> None:
         """Messages are refused for a missing topic, and for one without subscriptions."""

@@ -22,6 +22,8 @@ _NEED_FAN_OUT = (
     "test_what_one_group_does_is_nothing_to_the_other",
     "test_no_more_than_prefetch_are_out",
     "test_an_answer_sends_no_copy_to_another_group",
+    "test_groups_with_similar_names_each_get_a_message",
+    "test_the_groups_of_tenants_have_their_own_dead_letters",
 )
 _NEED_ORDER = (
     "test_a_key_keeps_its_order_within_and_across_calls",
