@@ -22,15 +22,15 @@ _FUNCTIONS = {
 async def find_drift(tx: Transaction, names: Names, version: int) -> list[Problem]:
     """Return how the database differs from what the migrations up to this version create."""
     expected = expected_tables(migrations(Names(None, names.prefix))[:version])
-    found = {name: await _table(tx, names.qualified(name)) for name in expected}
+    qualified = [names.qualified(name) for name in expected]
+    found = dict(zip(expected, await _tables(tx, qualified), strict=True))
     problems = list(differences(expected, found, names.qualified))
     problems += [
         Problem(
             problem=f"the table {name} is unlogged, so a crash or failover empties it",
             fix=f"run: alter table {name} set logged",
         )
-        for name in map(names.qualified, expected)
-        if await tx.value("catalog-unlogged", name=name)
+        for (name,) in await tx.rows("catalog-unlogged", names=qualified)
     ]
     problems += [
         Problem(problem=f"the sequence {name} is missing", fix=RESTORE)
@@ -69,13 +69,13 @@ async def order_problems(tx: Transaction, names: Names) -> list[Problem]:
     return [problem]
 
 
-async def _table(tx: Transaction, name: str) -> Table:
-    table = Table()
-    for column, kind, has_default in await tx.rows("catalog-columns", name=name):
-        table.columns[column] = Column(kind, has_default)
-    for index, sql, is_key, columns in await tx.rows("catalog-indexes", name=name):
+async def _tables(tx: Transaction, names: list[str]) -> list[Table]:
+    tables = {name: Table() for name in names}
+    for name, column, kind, has_default in await tx.rows("catalog-columns", names=names):
+        tables[name].columns[column] = Column(kind, has_default)
+    for name, index, sql, is_key, columns in await tx.rows("catalog-indexes", names=names):
         if is_key:
-            table.keys.append(columns)
+            tables[name].keys.append(columns)
         else:
-            table.indexes[index] = sql
-    return table
+            tables[name].indexes[index] = sql
+    return list(tables.values())

@@ -28,11 +28,11 @@ WORKER = {
 
 async def missing_grants(tx: Transaction, names: Names, *, consumers: bool) -> list[str]:
     """Return the GRANT statements for the current role."""
-
-    async def may(privilege: str, table: str) -> bool:
-        # A missing table is reported as drift.
-        return await tx.value("may", privilege=privilege, name=table) is not False
-
     by_name = RELAY | WORKER if consumers else RELAY
     needs = {names.quoted(name): privileges.split(", ") for name, privileges in by_name.items()}
+    denied = set(map(tuple, await tx.rows("denied", names=list(needs))))
+
+    async def may(privilege: str, table: str) -> bool:
+        return (privilege, table) not in denied
+
     return await grants.missing(needs, names.quoted("relay"), await tx.value("account"), may)

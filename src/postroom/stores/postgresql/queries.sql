@@ -359,8 +359,12 @@ select current_setting('server_encoding');
 -- name: account
 select quote_ident(current_user);
 
--- name: may
-select has_table_privilege(to_regclass(cast(:name as text)), cast(:privilege as text));
+-- name: denied
+-- A missing table gives NULL; it is reported as drift.
+select privilege, name
+from unnest(cast(:names as text[])) as name,
+    unnest(array['select', 'insert', 'update', 'delete']) as privilege
+where not has_table_privilege(to_regclass(name), privilege);
 
 -- name: drop-leftovers
 -- DROP TABLE leaves these, and the first migration would fail on them.
@@ -1357,24 +1361,26 @@ values ({now}, :actor, :action, :detail, :count, {schema-version}) returning num
 select exists (select from pg_namespace where nspname = :name);
 
 -- name: catalog-columns
-select cast(attname as text),
+select name, cast(attname as text),
     case when typtype = 'd' then cast(typname as text) else format_type(atttypid, null) end,
     atthasdef
-from pg_attribute join pg_type on pg_type.oid = atttypid
-where attrelid = to_regclass(:name) and attnum > 0 and not attisdropped;
+from unnest(cast(:names as text[])) as name, pg_attribute join pg_type on pg_type.oid = atttypid
+where attrelid = to_regclass(name) and attnum > 0 and not attisdropped;
 
 -- name: catalog-indexes
 -- A partial or deferrable key does not serve our ON CONFLICT clauses.
-select cast(cast(indexrelid as regclass) as text), pg_get_indexdef(indexrelid),
+select name, cast(cast(indexrelid as regclass) as text), pg_get_indexdef(indexrelid),
     indisunique and indimmediate and indpred is null,
     array(
         select btrim(pg_get_indexdef(indexrelid, place, true), '"')
         from generate_series(1, indnkeyatts) as place
     )
-from pg_index where indrelid = to_regclass(:name) and indisvalid;
+from unnest(cast(:names as text[])) as name, pg_index
+where indrelid = to_regclass(name) and indisvalid;
 
 -- name: catalog-unlogged
-select relpersistence = 'u' from pg_class where oid = to_regclass(:name);
+select name from unnest(cast(:names as text[])) as name, pg_class
+where oid = to_regclass(name) and relpersistence = 'u' order by name;
 
 -- name: catalog-function
 select to_regprocedure(:name) is not null;
