@@ -365,3 +365,26 @@ async def test_a_loss_before_the_first_worker_is_found_and_repaired(tmp_path):
         await shop.handle(4)
 
         assert sorted(shop.billed) == [1, 2, 3, 4]
+
+
+async def test_a_parked_dead_letter_is_known_to_overtake_before_the_repair(tmp_path):
+    async with opened(tmp_path, errors={ValueError: "dead"}) as shop:
+        await shop.handle(0)
+        await shop.lose(1)
+        with shop.app.begin() as session:
+            bad = Message(type=shop.topic, topic=shop.topic, key="k", payload=b"not a number")
+            (parked,) = shop.app.put(session, bad)
+        await shop.send()
+
+        async def is_dead():
+            return (await shop.operations.reconcile()).consumers[0].dead == 1
+
+        async with shop.app.running_consumer(shop.billing):
+            await until(is_dead)
+        report = await shop.operations.reconcile(include_in_flight=True)
+        overtaken = [message.overtaken_by for message in report.messages()]
+        result = await shop.operations.repair(report).apply(actor="ada")
+
+    assert overtaken == [parked.id]
+    assert "already has later messages" in str(result.warnings)
+    assert "after the comparison" not in str(result.warnings)

@@ -375,11 +375,13 @@ class Account:
             stored = [row async for row in rows]
             absent = await self._home.store.unmarked(self.name, wanted)
             states = await self._states_of([row for row in stored if row.message.id in absent])
+            parked = {row.message.id for row in stored if row.blocks}  # repairs wait behind these
             for message_id in wanted:
                 state = states.get(message_id) if message_id in absent else State.SENT
                 if state is not None:
                     outcome = {State.SENT: "handled", State.DEAD: "dead"}.get(state, "stored")
-                    counts[outcome] += candidates.remove([message_id], arrived=outcome != "dead")
+                    arrived = outcome != "dead" or message_id in parked
+                    counts[outcome] += candidates.remove([message_id], arrived=arrived)
 
     async def _states_of(self, unmarked: Sequence[Entry]) -> dict[str, State]:
         """Leave out the settled rows whose inbox row was lost, rather than pruned."""
