@@ -281,9 +281,9 @@ async def test_a_replay_is_refused_after_a_prune_by_a_shorter_retention(shop, ar
     await shop.consume()
     archive = shop.path / "archive" if archived else None
     if archived:
-        await shop.operations.prune(sent_older_than=timedelta(0), archive=archive).apply(
-            actor="ops"
-        )
+        await shop.operations.prune(
+            sent_older_than=timedelta(0), archive=archive, consumers=shop.consumers
+        ).apply(actor="ops")
     replay = shop.operations.replay_sent(
         Selection(ids=["a1"]), consumers=shop.consumers, archive=archive
     )
