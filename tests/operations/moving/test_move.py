@@ -379,6 +379,7 @@ async def test_the_backlog_of_a_source_moves_without_its_declaration(shop):
         ({"invoicing": "paid"}, {}, {"types": ["other"]}, "has no handler for 'other'"),
         ({"invoicing": "paid"}, {"mode": "broker"}, {}, "give it on_failover='pause'"),
         ({"invoicing": "paid"}, {"ids": ids.every_delivery}, {}, "cannot recognize a second"),
+        ({"invoicing": "paid"}, {"ids": ids.optional()}, {}, "cannot recognize a second"),
     ],
 )
 async def test_a_move_that_is_not_safe_is_refused(shop, code, options, arguments, error):

@@ -17,7 +17,7 @@ from postroom.consumer.skip_advice import total_skips
 from postroom.consumer.topics import topics_of
 from postroom.consumer.versions import ParkGaps
 from postroom.errors import ConsumerNotFound, InvalidOperation, UnknownType
-from postroom.ids import every_delivery
+from postroom.ids import OptionalId, every_delivery
 from postroom.message import Entry, Message, State
 from postroom.operations.changes.consumer_change import require_stopped, stored_pages
 from postroom.operations.changes.drain import group_queues
@@ -472,9 +472,10 @@ async def _check_broker(plan: MovePlan, side: Side, queues: Sequence[QueueStatus
             "messages that a move stores",
             fix="give it on_failover='pause', at least for this deployment",
         )
-    if consumer.ids is every_delivery:
+    if consumer.ids is every_delivery or isinstance(consumer.ids, OptionalId):
         raise InvalidOperation(
-            f"consumer {side.name} has ids=every_delivery, so it cannot recognize a second copy",
+            f"consumer {side.name} handles messages without an id, so it cannot recognize a second "
+            "copy",
             fix="keep the old queue or group with a `Source`, or drain and retire it",
         )
     may_retry = consumer.mode == "broker" if side.is_declared else side.may_have_retried
