@@ -96,7 +96,8 @@ def missing_queues(
             yield Finding(
                 about=f"group {group}",
                 problem=f"its queue {queue_name!r} does not exist, so it receives no messages",
-                fix="have its owner create it, or correct the consumer's Source",
+                fix="have its owner create it, or correct the consumer's Source; if this service "
+                "used to declare it, see docs/guides/existing-consumer.md",
                 consumer=group.partition("@")[0],
             )
             continue

@@ -63,7 +63,7 @@ def test_a_service_that_may_only_read_a_queue_is_healthy(shop, rabbit, exchange,
     succeed(shop, "init")
     with restricted(rabbit, read=f"^{queue}$") as url:
         monkeypatch.setenv("POSTROOM_BROKER", f"{url}?exchange={exchange}")
-        assert f"only the owner can create {queue}" in succeed(shop, "topology", CONSUMER).out
+        assert f"does not create them: {queue}" in succeed(shop, "topology", CONSUMER).out
         [missing] = shop.cli("status", CONSUMER, "--json").json["problems"]
         assert f"its queue {queue!r} does not exist" in missing
         asyncio.run(do(rabbit.url, commands.Queue.Declare(queue=queue, durable=True)))

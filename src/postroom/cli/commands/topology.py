@@ -474,7 +474,7 @@ def _summary(needed: _BrokerTopology, *, applied: bool, pruned: bool) -> Iterabl
         yield "nothing was changed"
     absent = [part.name for part in needed.parts if part.foreign and part.state == "missing"]
     if absent:
-        yield f"only the owner can create {', '.join(absent)}"
+        yield f"these must exist, and --apply does not create them: {', '.join(absent)}"
     elif needed.has_only_destinations and {part.state for part in needed.parts} != {"found"}:
         yield "not all destinations of the routes could be checked"
     elif applied or all(part.state == "found" for part in needed.parts):
