@@ -15,14 +15,19 @@ _PREPARED = (
 async def find_lock_holders(query: RunQuery, within: timedelta) -> LockHolders:
     """Return who blocks the handlers or, if none of them waits, any other session."""
     seconds = min(int(within.total_seconds()), 2**31 - 1)
-    for only_handlers in (True, False):
-        values = {"seconds": seconds, "only_handlers": only_handlers}
-        if holders := [_holder(*row) for row in await query("lock-holders", values)]:
-            break
+
+    async def blockers(*, only_handlers: bool) -> list[LockHolder]:
+        rows = await query("lock-holders", {"seconds": seconds, "only_handlers": only_handlers})
+        return [_holder(*row) for row in rows]
+
+    of_any = await blockers(only_handlers=False)
+    # Second, or a handler's wait that begins in between would count as another session's.
+    of_handlers = of_any and await blockers(only_handlers=True)
+    holders = of_handlers or of_any
     is_hidden = any(holder.seconds is None for holder in holders)
     return LockHolders(
         holders=holders,
-        blocks_handlers=only_handlers,
+        blocks_handlers=bool(of_handlers),
         missing_grant="pg_read_all_stats" if is_hidden else "",
     )
 
