@@ -388,3 +388,23 @@ async def test_a_parked_dead_letter_is_known_to_overtake_before_the_repair(tmp_p
     assert overtaken == [parked.id]
     assert "already has later messages" in str(result.warnings)
     assert "after the comparison" not in str(result.warnings)
+
+
+@pytest.mark.parametrize("later", [(), (3,)])
+async def test_a_loss_from_before_the_check_can_be_repaired(tmp_path, later):
+    """As after an upgrade, no process has checked the messages that are older than the inbox."""
+    async with opened(tmp_path) as shop:
+        await shop.handle()
+        await shop.lose(1, 2)
+        with shop.app.begin() as session:
+            session.connection().exec_driver_sql("delete from postroom_loss_check")
+        await shop.handle(*later)
+        async with shop.app.running_consumer(shop.billing):
+            await until(shop.app.store.loss_checks)
+
+        report = await shop.operations.reconcile()
+        await shop.operations.repair(report).apply(actor="ada")
+        await shop.handle(4)
+
+    assert (report.missing, report.consumers[0].unknown) == (2, 0)
+    assert shop.billed == [*later, 1, 2, 4]

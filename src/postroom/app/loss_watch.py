@@ -157,11 +157,14 @@ class LossWatch:
             return check
         elapsed = timedelta(seconds=time.monotonic() - self._subscribed_at)
         now = to_micros(await self._outbox.now() - elapsed)
-        since = check.checked_until if check else await self._bound_at()
+        since = until = (None if check else await self._bound_at()) or now
+        if check and check.checked_until:
+            since, until = check.checked_since or check.checked_until, check.checked_until
         started = LossCheck(
             consumer=consumer.name,
             shares_database=shares,
-            checked_until=None if reason else since or now,
+            checked_since=None if reason else since,
+            checked_until=None if reason else until,
             checked_at=now,
             unchecked=unchecked,
         )

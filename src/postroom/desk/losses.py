@@ -1,6 +1,6 @@
 """Tell which sent messages a consumer has no record of, so that no prune deletes their last copy.
 
-A `LossCheck` divides the sent rows by time. Those before it have reached the consumer, are not
+A `LossCheck` divides the sent rows by time. Those in its period have reached the consumer, are not
 meant for it, or are recorded as lost. Later ones may still be on their way.
 """
 
@@ -111,14 +111,15 @@ class Ledger:
         A restore of a database that holds the outbox too would have set the check back as well.
         """
         check = await self.check()
-        if check is None or check.checked_until is None or not check.shares_database:
+        if not (check and check.checked_since and check.checked_until and check.shares_database):
             return None
         inboxes = await self.inbox.inboxes(window=timedelta(days=1))
         times = [inbox.first_at for inbox in inboxes if inbox.consumer == self.consumer]
         oldest = to_micros(min(times, default=await self.inbox.now()))
         lost = {row.seq async for page in self.lost() for row in page}
-        until = min(oldest, check.checked_until)
-        async for page, _ in sent_pages(self.outbox, pruned_before, until):
+        # A row from before the check may never have arrived.
+        since, until = max(pruned_before, check.checked_since), min(oldest, check.checked_until)
+        async for page, _ in sent_pages(self.outbox, since, until):
             arrived = [row for row in page if row.seq not in lost and not consumer_of(row.route)]
             if await self.owed(arrived):
                 return oldest + span_micros(INBOX_PRECISION)
@@ -152,10 +153,12 @@ class Ledger:
         is_saved = False
         while not is_saved:
             old = await self.check()
+            until = at(old.checked_until if old else None)
             new = LossCheck(
                 consumer=self.consumer,
                 shares_database=self.inbox.location == self.outbox.location,
-                checked_until=at(old.checked_until if old else None),
+                checked_since=until and min(until, (old and old.checked_since) or until),
+                checked_until=until,
                 checked_at=old.checked_at + 1 if old else 0,
             )
             previous = old.checked_at if old else None

@@ -46,8 +46,9 @@ class LossCheck:
     consumer: str
     shares_database: bool
     """Whether its inbox is in the outbox's database."""
+    checked_since: int | None = None
     checked_until: int | None
-    """The rows sent before then were checked; None if no row can be."""
+    """The rows sent between these two times were checked; None if no row can be."""
     checked_at: int
     drained_until: int | None = None
     """At its last reading, the broker had nothing for the consumer that was sent before then."""

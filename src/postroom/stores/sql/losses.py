@@ -1,6 +1,7 @@
 """Read and write how far each consumer was checked for lost messages, and which ones it lost."""
 
 from collections.abc import Sequence
+from operator import itemgetter
 
 from postroom.store.reconciling import LossCheck
 from postroom.stores.rows import storable
@@ -15,13 +16,16 @@ async def read(tx: Transaction) -> list[LossCheck]:
         LossCheck(
             consumer=consumer,
             shares_database=bool(shares),
+            checked_since=since,
             checked_until=until,
             checked_at=at,
             drained_until=drained,
             unchecked=unchecked,
             lost=lost.get(consumer, 0),
         )
-        for consumer, shares, until, at, drained, unchecked in sorted(rows, key=lambda row: row[0])
+        for consumer, shares, since, until, at, drained, unchecked in sorted(
+            rows, key=itemgetter(0)
+        )
     ]
 
 
@@ -32,6 +36,7 @@ async def save(
     values = {
         "consumer": check.consumer,
         "shares_database": int(check.shares_database),
+        "checked_since": check.checked_since,
         "checked_until": check.checked_until,
         "checked_at": check.checked_at,
         "drained_until": check.drained_until,

@@ -16,18 +16,22 @@ order by entry.settled_at;
 select {next-sent} limit :limit;
 
 -- name: loss-checks
-select consumer, shares_database, checked_until, checked_at, drained_until, unchecked
+select consumer, shares_database, checked_since, checked_until, checked_at, drained_until, unchecked
 from postroom_loss_check;
 
 -- name: add-loss-check
 insert into postroom_loss_check
-    (consumer, shares_database, checked_until, checked_at, drained_until, unchecked)
-values (:consumer, :shares_database, :checked_until, :checked_at, :drained_until, :unchecked);
+    (consumer, shares_database, checked_since, checked_until, checked_at, drained_until, unchecked)
+values (
+    :consumer, :shares_database, :checked_since, :checked_until, :checked_at, :drained_until,
+    :unchecked
+);
 
 -- name: change-loss-check
 update postroom_loss_check
-set shares_database = :shares_database, checked_until = :checked_until, checked_at = :checked_at,
-    drained_until = :drained_until, unchecked = :unchecked
+set shares_database = :shares_database, checked_since = :checked_since,
+    checked_until = :checked_until, checked_at = :checked_at, drained_until = :drained_until,
+    unchecked = :unchecked
 where consumer = :consumer and checked_at = :previous_at;
 
 -- name: lost-entries

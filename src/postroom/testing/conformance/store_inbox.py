@@ -74,7 +74,8 @@ class InboxTests(StoreHooks):
         assert list(await store.sent_during(a.sent_at, c.sent_at, limit=9)) == [a, b]
         assert list(await store.sent_during(b.sent_at, c.sent_at + 1, limit=1)) == [b]
         first = LossCheck(consumer="zoë", shares_database=True, checked_until=None, checked_at=1)
-        second = replace(first, checked_until=3, checked_at=2, drained_until=4, unchecked="ü")
+        second = replace(first, checked_since=1, checked_until=3, checked_at=2)
+        second = replace(second, drained_until=4, unchecked="ü")
 
         assert await store.save_loss_check(first, previous=None)
         assert not await store.save_loss_check(second, previous=None, lost=[a.seq])

@@ -97,6 +97,7 @@ create table postroom_prune (
 create table postroom_loss_check (
     consumer varbinary(255) not null,
     shares_database tinyint not null,
+    checked_since bigint null,
     checked_until bigint null,
     checked_at bigint not null,
     drained_until bigint null,

@@ -136,6 +136,7 @@ create table if not exists postroom_prune (
 create table if not exists postroom_loss_check (
     consumer varbinary(255) not null,
     shares_database tinyint not null,
+    checked_since bigint,
     checked_until bigint,
     checked_at bigint not null,
     drained_until bigint,

@@ -119,6 +119,7 @@ create table postroom_prune (
 create table postroom_loss_check (
     consumer text collate "C" not null,
     shares_database smallint not null,
+    checked_since bigint,
     checked_until bigint,
     checked_at bigint not null,
     drained_until bigint,

@@ -98,6 +98,7 @@ create table postroom_prune (
 create table postroom_loss_check (
     consumer text not null,
     shares_database integer not null,
+    checked_since integer,
     checked_until integer,
     checked_at integer not null,
     drained_until integer,
