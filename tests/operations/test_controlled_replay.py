@@ -249,6 +249,9 @@ class Billing:
 
     async def reject(self, messages):
         broker = self.postroom.broker
+        await self.postroom.store.change_consumer(
+            CONSUMER, lambda record, _: replace(record, owns_group=True)
+        )
         async with broker.subscribe([self.topic], group=CONSUMER, prefetch=1) as deliveries:
             assert not any(await broker.publish(messages, timeout=timedelta(seconds=30)))
             for _ in messages:
