@@ -123,12 +123,18 @@ def changed_defaults(postroom: Postroom, consumers: Sequence[Consumer]) -> Itera
     def is_transactional(consumer: Consumer) -> bool:
         return any(consumer.handlers.transactional())
 
+    def fails_at_once(consumer: Consumer) -> bool:
+        return consumer.errors.get(Exception) == "dead"
+
     of_consumers: dict[tuple[str, str], Callable[[Consumer], bool]] = {
         ("a process runs one transactional handler at a time", "concurrency=8"): lambda each: (
             each.concurrency is None and is_transactional(each)
         ),
         _PARKS: lambda each: each.on_dead == "park" and each.mode != "broker",
-        _RETRIES: lambda each: each.retry is DEFAULT_RETRY,
+        _RETRIES: lambda each: each.retry is DEFAULT_RETRY and not fails_at_once(each),
+        ("a `django.tasks` task that raises is not retried", "`retry` in the backend's OPTIONS"): (
+            lambda each: fails_at_once(each) and "task" in each.handlers.name_headers.values()
+        ),
         ("a handler's puts get derived ids", "derive_ids=False"): lambda each: (
             each.derive_ids is None and each.broker is not None
         ),

@@ -13,7 +13,7 @@ from django.conf import settings
 from django.core.checks import run_checks
 from django.core.management import call_command
 from django.db import connection, transaction
-from django.test import TestCase, TransactionTestCase, override_settings, tag
+from django.test import SimpleTestCase, TestCase, TransactionTestCase, override_settings, tag
 from django.utils import timezone
 
 from postroom import Backoff, Message, RetryPolicy, chain_headers
@@ -28,6 +28,7 @@ from postroom.integrations.django.tasks import signals
 from postroom.integrations.django.testing import deliver, outbox_messages
 from postroom.message.chain import caused_by
 from postroom.message.derived_ids import DerivedIds
+from postroom.operations.status.upgrade import changed_defaults
 from postroom.process.handler_work import work_of
 from shop import jobs
 from shop.models import Invoice
@@ -51,6 +52,20 @@ def run(*consumers, until=lambda: True):
 
 def invoices():
     return sorted(Invoice.objects.values_list("order", flat=True))
+
+
+class Upgrading(SimpleTestCase):
+    def notes(self):
+        postroom = get_postroom()
+        tasks = [each for each in postroom.consumers if each.name == "tasks.default"]
+        notes = changed_defaults(postroom, tasks)
+        return " ".join(note.problem for note in notes if note.about.startswith("consumer"))
+
+    def test_doctor_says_whether_a_task_is_retried(self):
+        assert "task that raises is not retried" in self.notes()
+        assert "retries last" not in self.notes()
+        with with_options():
+            assert "not retried" not in self.notes()
 
 
 class Enqueuing(TestCase):
