@@ -7,6 +7,7 @@ from datetime import timedelta
 from postroom import events
 from postroom._internal.redact import without_credentials
 from postroom._internal.store_clock import StoreClock
+from postroom.broker import APPLY
 from postroom.errors import (
     BrokerError,
     NotAttempted,
@@ -15,7 +16,7 @@ from postroom.errors import (
     RefusedForNow,
 )
 from postroom.events.observers import Observers
-from postroom.message import Entry
+from postroom.message import Entry, Message
 from postroom.policies.route import Route
 from postroom.relay.outages import Outage
 from postroom.relay.publisher import EntryResult
@@ -257,11 +258,7 @@ class ResultClassifier:
 
     def _refused_for_now(self, entry: Entry, error: RefusedForNow) -> Settled:
         if error.no_subscribers:
-            fix = (
-                f"If no consumer handles {entry.message.type} yet, deploy its handler; to drop "
-                "such messages instead, give the type a route of its own with allow_no_subscribers"
-            )
-            return self._postponed(entry, f"{error.reason}. {fix}")
+            return self._postponed(entry, _without_subscriber(entry.message, error.reason))
         return (self.refused if error.count_attempt else self._postponed)(entry, error.reason)
 
     def _postponed(self, entry: Entry, error: str) -> Settled:
@@ -276,3 +273,17 @@ class ResultClassifier:
     def _suspect(self, entry: Entry, error: OutcomeUnknown) -> None:
         if self._suspects.note(entry.seq):
             self._observers.emit(events.Suspected(entry=entry, error=error.reason))
+
+
+def _without_subscriber(message: Message, reason: str) -> str:
+    """Put the least harmful step first: creating topology can hide a loss or a wrong URL."""
+    cause = reason.removesuffix(APPLY).rstrip(";: ")
+    create = f"; {APPLY}" if reason.endswith(APPLY) else ""
+    return (
+        f"{cause}. If this type was delivered before, create nothing yet: a queue was deleted, or "
+        "the relay's broker URL is not the workers'; see "
+        "docs/guides/runbook.md#postroomnosubscription. "
+        f"If {message.type} is new, check its handler with `postroom rehearse` and deploy it; it "
+        f"must take the topic {message.topic}, which these messages keep{create}. To drop such "
+        "messages, give the type a route of its own with allow_no_subscribers"
+    )

@@ -104,7 +104,7 @@ async def test_a_route_can_allow_topics_without_subscribers(rabbit, exchange, al
     rows = await store.find(Query(), limit=sent + 1)
     assert [row.state for row in rows] == [State.SENT] * sent + [State.WAITING]
     assert rows[-1].attempts == allowed  # the lack of a subscriber counts no attempt
-    assert allowed or "If no consumer handles unwanted yet, deploy its" in rows[-1].error
+    assert allowed or "If unwanted is new, check its handler" in rows[-1].error
 
 
 # The command line

@@ -22,8 +22,9 @@ def loss_findings(checks: Sequence[LossCheck]) -> Iterator[StatusFinding]:
                 about=f"consumer {check.consumer}",
                 problem=f"{counted(check.lost, 'sent message')} never reached it, and the broker "
                 "no longer has them",
-                fix="deliver them from the outbox, unless someone has deleted rows of the inbox "
-                "table, in which case a repair would repeat effects",
+                fix="first check that the relays have the workers' broker URL; then deliver them "
+                "from the outbox, unless someone has deleted rows of the inbox table, in which "
+                "case a repair would repeat effects",
                 command=("reconcile", CONSUMER_PATH, "--from", check.consumer, "--repair"),
                 consumer=check.consumer,
             )
