@@ -13,6 +13,7 @@ from django.conf import settings
 from django.core.checks import run_checks
 from django.core.management import call_command
 from django.db import connection, transaction
+from django.tasks import task_backends
 from django.test import SimpleTestCase, TestCase, TransactionTestCase, override_settings, tag
 from django.utils import timezone
 
@@ -56,9 +57,7 @@ def invoices():
 
 class Upgrading(SimpleTestCase):
     def notes(self):
-        postroom = get_postroom()
-        tasks = [each for each in postroom.consumers if each.name == "tasks.default"]
-        notes = changed_defaults(postroom, tasks)
+        notes = changed_defaults(get_postroom(), task_backends["default"].postroom_consumers())
         return " ".join(note.problem for note in notes if note.about.startswith("consumer"))
 
     def test_doctor_says_whether_a_task_is_retried(self):
