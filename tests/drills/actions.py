@@ -199,6 +199,15 @@ def start_broker(system):
     system.broker_server.start()
 
 
+def restart_relay_with(broker_options):
+    def restart(system):
+        setup = system.setup
+        system.deploy("relay", broker_options=broker_options)
+        system.setup = setup
+
+    return restart
+
+
 def delete_queue(system):
     system.vhost.api("DELETE", "/queues/{vhost}/postroom.billing")
 

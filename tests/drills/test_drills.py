@@ -295,6 +295,21 @@ DRILLS = [
         ],
     ),
     Drill(
+        "PostroomMessagesRefused",
+        "relay has another prefix",
+        setup=Setup(broker="own redis", processes=APART),
+        incident=[do.restart_relay_with("?prefix=other"), do.put()],
+        codes=["messages_refused"],
+        finding="route default: messages wait.*create nothing yet.* the relay's broker URL",
+        remedy=[
+            runbook("topology$", via="#postroomnosubscription", shows="all resources exist"),
+            by_hand(
+                "correct the relay's URL", do.restart_relay_with(""), via="#postroomnosubscription"
+            ),
+            printed("retry --route"),
+        ],
+    ),
+    Drill(
         "PostroomNoSubscription",
         "queue is deleted",
         setup=Setup(broker="rabbitmq", processes=APART),
