@@ -439,11 +439,6 @@ class TopologyPart:
 
 APPLY = "`postroom topology MODULE:CONSUMER --apply` creates what is missing"
 """The hint that ends a driver's error about missing topology."""
-RESTORE_GROUP = (
-    "if it was deleted, its messages are lost, so pause the consumer and follow "
-    f"docs/guides/runbook.md#postroomnosubscription; otherwise {APPLY}"
-)
-"""Replaces `APPLY` for a consumer's queue: once it exists, new messages overtake the lost ones."""
 
 
 class Move(NamedTuple):

@@ -318,6 +318,7 @@ DRILLS = [
         codes=["no_subscription"],
         finding="group billing: .*queue",
         remedy=[
+            do.log_shows("consume", "if it was deleted.* pause the consumer"),
             by_hand("pause the consumer before you create the queue", PAUSE_FOR_REPAIR),
             REPAIR_LOST_MESSAGES[0],
             runbook("topology --apply"),

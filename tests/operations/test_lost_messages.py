@@ -361,6 +361,9 @@ async def test_a_loss_before_the_first_worker_is_found_and_repaired(tmp_path):
         await shop.check()
 
         assert [text[:29] for text in await shop.lost()] == ["2 sent messages never reached"]
+        assert f"(first run `postroom pause {CONSUMER}`" in str(
+            (await shop.operations.status()).problems
+        )
         await shop.operations.repair(await shop.operations.reconcile()).apply(actor="ada")
         await shop.handle(4)
 

@@ -282,5 +282,6 @@ def _lost(consumer: str, count: int) -> Finding:
     return Finding(
         about=f"consumer {consumer}",
         problem=f"the broker has lost {count} of its messages, which the outbox keeps",
-        fix=f"deliver them with `{command} --repair`, or give them up with --clear-gaps",
+        fix=f"pause the consumer, deliver them with `{command} --repair` and resume it, or give "
+        "them up with --clear-gaps; see docs/guides/runbook.md#postroommessageslost",
     )

@@ -8,7 +8,7 @@ from typing import Any
 
 from postroom._internal.clock import SystemClock, to_micros
 from postroom._internal.logs import get_logger
-from postroom.broker import RESTORE_GROUP
+from postroom.broker import APPLY
 from postroom.brokers.membership import Snapshot
 from postroom.brokers.nats.client import Client
 from postroom.brokers.nats.failures import ApiFactory
@@ -277,9 +277,7 @@ class Members:
         if _CLOCK.elapsed() - self._server_time_at >= _CLOCK_MAX_AGE:
             info = await api.stream(self._stream)
             if info is None:
-                raise TopologyMissing(
-                    f"the stream {self._stream!r} does not exist; {RESTORE_GROUP}"
-                )
+                raise TopologyMissing(f"the stream {self._stream!r} does not exist; {APPLY}")
             self._server_time = to_micros(moment(info["ts"])) / 1_000_000
             self._server_time_at = _CLOCK.elapsed()
         return round((self._server_time + _CLOCK.elapsed() - self._server_time_at) * 1000)

@@ -14,7 +14,7 @@ from uuid import uuid4
 from postroom._internal.clock import LONGEST, SystemClock, nearest_moment
 from postroom._internal.printable import printable
 from postroom._internal.store_clock import store_now
-from postroom.broker import RESTORE_GROUP
+from postroom.broker import APPLY
 from postroom.brokers.client import StorageFull
 from postroom.brokers.nats.client import Client
 from postroom.brokers.nats.connection import NoResponders
@@ -265,9 +265,7 @@ async def required_consumer(api: JetStream, names: Names, group: str) -> dict[st
     name = names.consumer(group)
     found = await api.consumer(names.consumed_stream, name)
     if found is None:
-        raise TopologyMissing(
-            f"stream {names.consumed_stream!r} has no consumer {name!r}; {RESTORE_GROUP}"
-        )
+        raise TopologyMissing(f"stream {names.consumed_stream!r} has no consumer {name!r}; {APPLY}")
     check_consumer(found["config"], foreign=names.source.stream is not None)
     return found
 
@@ -276,7 +274,7 @@ async def require_streams(api: JetStream, names: Names) -> None:
     """Raise TopologyMissing unless dead letters and failed attempts can be stored."""
     for stream in (names.dead, names.attempts):
         if await api.stream(stream) is None:
-            raise TopologyMissing(f"the stream {stream!r} does not exist; {RESTORE_GROUP}")
+            raise TopologyMissing(f"the stream {stream!r} does not exist; {APPLY}")
 
 
 def _ack_command(delivery: NatsDelivery, ack: bytes) -> bytes:

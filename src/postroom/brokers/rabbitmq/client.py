@@ -11,7 +11,7 @@ from typing import Any
 from pamqp import commands
 from pamqp.base import Frame
 
-from postroom.broker import APPLY, RESTORE_GROUP, Destination
+from postroom.broker import APPLY, Destination
 from postroom.brokers.client import Reconnecting, respond_within
 from postroom.brokers.rabbitmq import frames
 from postroom.brokers.rabbitmq.channel import Channel, ChannelLost, Closed
@@ -405,7 +405,7 @@ def queue_missing(names: Names, group: str) -> TopologyMissing:
     """Return the error for a group whose queue does not exist."""
     if names.has_foreign_queue(group) and not names.source(group).exchanges:
         return foreign_missing("queue", names.queue(group))
-    return TopologyMissing(f"the queue {names.queue(group)!r} does not exist; {RESTORE_GROUP}")
+    return TopologyMissing(f"the queue {names.queue(group)!r} does not exist; {APPLY}")
 
 
 async def call_all(connection: Connection, *methods: Frame) -> list[Frame]:

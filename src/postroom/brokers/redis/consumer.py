@@ -13,7 +13,7 @@ from dataclasses import dataclass, field, replace
 from redis.exceptions import ResponseError
 
 from postroom._internal.store_clock import store_now
-from postroom.broker import RESTORE_GROUP
+from postroom.broker import APPLY
 from postroom.brokers.mapping import decode_text
 from postroom.brokers.partitions import MOVE, mismatch
 from postroom.brokers.redis import mapping, scripts
@@ -326,9 +326,7 @@ class Consumer:
     def missing_error(self, topic: str) -> BrokerUnavailable:
         """Return the error for a missing group that the driver may not create."""
         stream = self._names.stream(topic).decode()
-        return TopologyMissing(
-            f"the stream {stream!r} has no group {self.group!r}; {RESTORE_GROUP}"
-        )
+        return TopologyMissing(f"the stream {stream!r} has no group {self.group!r}; {APPLY}")
 
     async def _script(
         self, script: Script, keys: list[bytes], *arguments: str | bytes | int

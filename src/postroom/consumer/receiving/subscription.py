@@ -8,7 +8,7 @@ from datetime import timedelta
 from postroom import events
 from postroom._internal.store_clock import REFRESH_SECONDS, StoreClock
 from postroom._internal.tasks import cancel_until_done, unless_stopped, wait_at_most
-from postroom.broker import Delivery, Subscriber, with_defaults
+from postroom.broker import APPLY, Delivery, Subscriber, with_defaults
 from postroom.consumer.attempts.shared import SharedParts
 from postroom.consumer.derived import introduce_consumer, stalled_after
 from postroom.consumer.handler_functions import is_async
@@ -34,6 +34,11 @@ from postroom.errors import (
 
 _BY_OPERATOR = "an operator paused the consumer"
 _Worker = KeyScheduler | StoreFirstWriter
+_RESTORE_GROUP = (
+    "if it was deleted, its messages are lost, so pause the consumer and follow "
+    f"docs/guides/runbook.md#postroomnosubscription; otherwise {APPLY}"
+)
+"""Once a deleted queue exists again, new messages overtake the lost ones."""
 
 
 class Subscription:
@@ -370,6 +375,7 @@ class Subscription:
         shortest = timedelta(seconds=self._held.takeover_seconds)
         self._held.takeover_seconds = 0
         longest = timedelta.max
+        error = error.replace(APPLY, _RESTORE_GROUP)
         while not stop.is_set():
             self._failures += 1
             delay = min(max(self._options.probe.delay(self._failures), shortest), longest)

@@ -3,6 +3,7 @@
 import json
 from collections.abc import Iterator, Sequence
 
+from postroom._internal import shell
 from postroom.checks.finding import CONSUMER_PATH
 from postroom.desk.losses import Ledger
 from postroom.operations.notices import Notice, counted
@@ -20,11 +21,12 @@ def loss_findings(checks: Sequence[LossCheck]) -> Iterator[StatusFinding]:
             yield StatusFinding(
                 code=ProblemCode.MESSAGES_LOST,
                 about=f"consumer {check.consumer}",
-                problem=f"{counted(check.lost, 'sent message')} never reached it, and the broker "
-                "no longer has them",
-                fix="first check that the relays have the workers' broker URL; then deliver them "
-                "from the outbox, unless someone has deleted rows of the inbox table, in which "
-                "case a repair would repeat effects",
+                problem=f"{counted(check.lost, 'sent message')} never reached it, and its broker "
+                "does not have them",
+                fix=f"first run `postroom pause {shell.quote(check.consumer)}`, so that no later "
+                "message overtakes them, and check that the relays have the workers' broker URL; "
+                "unless someone has deleted rows of the inbox table, whose effects would repeat, "
+                "deliver them from the outbox, and then resume the consumer",
                 command=("reconcile", CONSUMER_PATH, "--from", check.consumer, "--repair"),
                 consumer=check.consumer,
             )
