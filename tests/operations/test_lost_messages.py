@@ -411,3 +411,20 @@ async def test_a_loss_from_before_the_check_can_be_repaired(tmp_path, later):
 
     assert (report.missing, report.consumers[0].unknown) == (2, 0)
     assert shop.billed == [*later, 1, 2, 4]
+
+
+async def test_the_printed_repair_keeps_the_order_behind_a_backlog(shop):
+    await shop.lose(1)
+    async with shop.app.running_consumer(shop.billing):
+        await until(shop.lost, within=30)
+    await shop.lose(2)
+    await shop.send(3)
+    findings = (await shop.operations.status()).findings
+    (finding,) = (one for one in findings if one.code == "messages_lost")
+
+    whole = "--include-in-flight" in finding.command
+    report = await shop.operations.reconcile(include_in_flight=whole)
+    await shop.operations.repair(report).apply(actor="ada")
+    await shop.handle(4)
+
+    assert shop.billed == [0, 1, 2, 3, 4]

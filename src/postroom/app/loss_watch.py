@@ -281,7 +281,8 @@ def _lost(consumer: str, count: int) -> Finding:
     command = f"postroom reconcile {CONSUMER_PATH} --from {consumer}"
     return Finding(
         about=f"consumer {consumer}",
-        problem=f"the broker has lost {count} of its messages, which the outbox keeps",
-        fix=f"pause the consumer, deliver them with `{command} --repair` and resume it, or give "
-        "them up with --clear-gaps; see docs/guides/runbook.md#postroommessageslost",
+        problem=f"{count} more of its messages have never reached it, and the outbox keeps them",
+        fix=f"pause the consumer, deliver them with `{command} --repair --include-in-flight` and "
+        "resume it, or give them up with --clear-gaps; "
+        "see docs/guides/runbook.md#postroommessageslost",
     )

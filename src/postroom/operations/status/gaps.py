@@ -113,7 +113,7 @@ def _counts(status: Status, *, is_certain: bool) -> list[tuple[tuple[str, str], 
 
 def _repair(consumer: str) -> str:
     return (
-        f"run `postroom reconcile {CONSUMER_PATH} --from {consumer} --repair` with the producer's "
-        "application, while the consumer is paused so that no later message overtakes them, or, "
-        "if the producer is not Postroom, have it send them again"
+        f"run `postroom reconcile {CONSUMER_PATH} --from {consumer} --repair --include-in-flight` "
+        "with the producer's application, while the consumer is paused so that no later message "
+        "overtakes them, or, if the producer is not Postroom, have it send them again"
     )

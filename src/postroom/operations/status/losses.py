@@ -12,6 +12,8 @@ from postroom.store import Store
 from postroom.store.reconciling import LossCheck
 
 NOT_CHECKED = "losses_not_checked"
+_REPAIR = "--repair", "--include-in-flight"
+"""A paused consumer has a backlog, which hides the newest losses from a plain repair."""
 
 
 def loss_findings(checks: Sequence[LossCheck]) -> Iterator[StatusFinding]:
@@ -27,7 +29,7 @@ def loss_findings(checks: Sequence[LossCheck]) -> Iterator[StatusFinding]:
                 "message overtakes them, and check that the relays have the workers' broker URL; "
                 "unless someone has deleted rows of the inbox table, whose effects would repeat, "
                 "deliver them from the outbox, and then resume the consumer",
-                command=("reconcile", CONSUMER_PATH, "--from", check.consumer, "--repair"),
+                command=("reconcile", CONSUMER_PATH, "--from", check.consumer, *_REPAIR),
                 consumer=check.consumer,
             )
 
