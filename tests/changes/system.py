@@ -124,7 +124,7 @@ class System:
     def stop(self, role):
         for process in self._processes[role]:
             process.terminate()
-        assert {process.wait(_TIMEOUT) for process in self._processes[role]} <= {0}
+        assert {process.wait(_TIMEOUT) for process in self._processes[role]} == {0}
         del self._processes[role]
 
     def deploy(self, role):
@@ -132,7 +132,8 @@ class System:
             self.producer.deploy(self._releases[self._code]["shop"])
             self.await_traffic()
         else:
-            self.stop(role)
+            if self._processes[role]:
+                self.stop(role)
             self.start(role)
 
     def fix_handlers(self):
