@@ -21,6 +21,13 @@ def command(arguments):
     return lambda system: system.run(arguments)
 
 
+def refused(arguments, phrase):
+    def check(system):
+        assert phrase in system.run(arguments, exit_code=2)
+
+    return check
+
+
 def sql(statement):
     return lambda system: system.sql(statement)
 

@@ -319,11 +319,22 @@ DRILLS = [
         finding="group billing: .*queue",
         remedy=[
             do.log_shows("consume", "if it was deleted.* pause the consumer"),
+            do.refused("topology --apply", "6 sent messages did not take effect"),
             by_hand("pause the consumer before you create the queue", PAUSE_FOR_REPAIR),
             REPAIR_LOST_MESSAGES[0],
             runbook("topology --apply"),
             *REPAIR_LOST_MESSAGES[1:],
         ],
+    ),
+    Drill(
+        "PostroomNoSubscription",
+        "empty queue is deleted",
+        setup=Setup(broker="rabbitmq", processes=APART),
+        before=[do.put(), do.caught_up, do.stop("consume")],
+        incident=[do.delete_queue, do.start("consume")],
+        codes=["no_subscription"],
+        finding="group billing: .*queue",
+        remedy=[runbook("topology --apply")],
     ),
     Drill(
         "PostroomMissingMessages",

@@ -6,23 +6,29 @@ from contextlib import AsyncExitStack, suppress
 from dataclasses import replace
 from functools import partial
 
-from postroom.broker import APPLY, Broker, HasDeadLetters, HasTopology, Move
+from postroom._internal import shell
+from postroom.broker import APPLY, Broker, HasDeadLetters, HasTopology, Move, with_defaults
 from postroom.checks.routes import unsent_rows
 from postroom.checks.takeovers import takeover_warnings
 from postroom.cli.exit_codes import InvalidUsage
 from postroom.cli.output import eprint
 from postroom.consumer import Consumer
 from postroom.consumer.records import declared_record, with_bindings
+from postroom.desk.losses import last_copies
 from postroom.drivers import file_of, store_of
 from postroom.errors import PostroomError, SchemaMismatch
 from postroom.message import Entry, State
+from postroom.operations.notices import counted
 from postroom.policies.route import Routes
 from postroom.settings import Settings
 from postroom.store import Query, Store, inbox_route
+from postroom.store.consumers import consumer_record
+from postroom.store.contract import pauses_by_route
 
 _ROWS_PER_TOPIC = 20
 _ROWS_PER_STATE = 1000
 _STORE_SECONDS = 5.0
+_LOSS_SECONDS = 60.0
 _FIX = "stop them and apply again, or pass --force if they do not use this group's topics"
 
 
@@ -70,6 +76,39 @@ async def require_no_retries(
         )
         fix = "stop the relays and apply again, or pass --force if the subscriptions exist by now"
         raise InvalidUsage(reason, fix=fix)
+
+
+async def require_pause_after_loss(consumer: Consumer, broker: Broker) -> None:
+    """Raise CommandFailed if a new queue would let later messages overtake lost ones.
+
+    Only the consumer's own database is asked, so the losses of other producers are not seen.
+    """
+    name, store = consumer.name, consumer.store
+    if not isinstance(broker, HasDeadLetters) or (store.path and not store.path.exists()):
+        return
+    lost = 0
+    # The other steps report a database or a broker that cannot be read.
+    with suppress(PostroomError, TimeoutError):
+        async with asyncio.timeout(_LOSS_SECONDS), AsyncExitStack() as opened:
+            opened.push_async_callback(store.close)
+            await store.open()
+            record = await consumer_record(store, name)
+            is_same_group = record.fingerprint == declared_record(consumer, broker).fingerprint
+            is_paused = inbox_route(name) in await pauses_by_route(store)
+            if is_paused or not (is_same_group and record.handled_types()):
+                return
+            opened.push_async_callback(broker.close)
+            await broker.open()
+            with_defaults(broker).know([consumer.group])
+            if not any(queue.group == consumer.group for queue in await broker.queues()):
+                lost = (await last_copies(store, await store.now(), {})).counts[name]
+    if lost:
+        raise InvalidUsage(
+            f"the queue of consumer {name} is gone, and {counted(lost, 'sent message')} did not "
+            "take effect; new messages would overtake the lost ones",
+            fix=f"run `postroom pause {shell.quote(name)}`, apply again, and follow "
+            "docs/guides/runbook.md#lost-messages; or pass --force if their order does not matter",
+        )
 
 
 async def stored_topics(

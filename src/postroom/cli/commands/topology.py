@@ -41,6 +41,7 @@ from postroom.cli.topology_checks import (
     outbox_rows,
     record_bindings,
     require_no_retries,
+    require_pause_after_loss,
     require_stopped,
     stored_topics,
     warn_of_takeovers,
@@ -122,7 +123,7 @@ def topology(
         typer.Option("--prune", help="Apply, and remove the bindings that no handler needs."),
     ] = False,
     force: Annotated[
-        bool, typer.Option("--force", help="Apply although relays or consumers seem to run.")
+        bool, typer.Option("--force", help="Apply although messages could be lost or reordered.")
     ] = False,
     adopt: Annotated[
         str | None,
@@ -161,10 +162,17 @@ def topology(
         inspected = [
             await _inspect(settings, needed, consumers, required=prune) for needed in topologies
         ]
+        applied = [
+            (given.within(Routes(settings.routes)), needed)
+            for needed, (_, given) in product(inspected, named)
+            if apply and isinstance(given, Consumer) and given.broker == needed.name
+        ]
+        for consumer, needed in applied:
+            if not force and any(part.state == "missing" for part in needed.parts):
+                await require_pause_after_loss(consumer, needed.broker)
         moves = await _apply(settings, inspected, force=force, prune=prune) if apply else []
-        for needed, (_, given) in product(inspected, named) if apply else ():
-            if isinstance(given, Consumer) and given.broker == needed.name:
-                await record_bindings(given.within(Routes(settings.routes)), needed.broker)
+        for consumer, needed in applied:
+            await record_bindings(consumer, needed.broker)
         if any(isinstance(needed.broker, UsesExisting) for needed in inspected):
             check = await _route_check(context, consumers, tenants.done)
             inspected = [await _inspect_routes(needed, check) for needed in inspected]
