@@ -2,6 +2,7 @@
 
 import shutil
 import sys
+from datetime import timedelta
 
 import pytest
 from rich.console import Console
@@ -9,7 +10,7 @@ from rich.console import Console
 from postroom import SyncOutbox
 from postroom.connections import sqlite3_transactions
 from postroom.stores.sqlite import SqliteStore
-from tests.cli.two_applications import apps  # noqa: F401
+from tests.cli.two_applications import apps, sql  # noqa: F401
 from tests.support.reconciling import CONSUMERS, SETTINGS
 
 
@@ -60,3 +61,20 @@ def test_no_word_is_split_at_80_columns(apps, monkeypatch):  # noqa: F811
     assert "missing: 1" in narrow
     assert max(map(len, narrow.splitlines())) <= 80
     assert set(narrow.replace(": ", " ").split()) <= set(piped.replace(": ", " ").split())
+
+
+def test_a_repair_beside_a_backlog_does_not_advise_the_resume(apps, monkeypatch):  # noqa: F811
+    monkeypatch.setattr("postroom.operations.reconcile.in_flight._SKEW", timedelta(0))
+    apps.bill()
+    apps.send(1)
+    sql("broker.db", "delete from delivery")
+    apps.send(2)
+    repair = ("--app=shop:app", "reconcile", "billing:consumer", "--repair", "--yes")
+
+    partial = apps.cli(*repair).out
+    whole = apps.cli(*repair, "--include-in-flight").out
+
+    assert "repeat with --include-in-flight before you resume" in partial
+    assert "a paused consumer needs `resume`" in whole
+    apps.bill()
+    assert apps.bills() == [1, 2]

@@ -36,6 +36,8 @@ from postroom.operations.status.losses import give_up
 
 app = typer.Typer()
 
+_RESUME = "a paused consumer needs `resume`"
+_PARTIAL = "others may be lost too: repeat with --include-in-flight before you resume a consumer"
 _PROGRESS_INTERVAL = 2.0
 _HINTS = {
     "before_subscription": "--backfill counts them as missing",
@@ -129,7 +131,9 @@ def reconcile(  # noqa: PLR0913 - its parameters are its options
             outboxes = targets.document(reports, lambda report: {"missing": report.missing})
             print_json({**_document(reports, listed), "repaired": repaired or 0, **outboxes})
         elif repaired is not None:
-            echo(f"stored {counted(repaired, 'message')}; a paused consumer needs `resume`")
+            rows = [row for report in reports.values() for row in report.consumers]
+            is_partial = not in_flight and (missing > repaired or any(r.in_flight for r in rows))
+            echo(f"stored {counted(repaired, 'message')}; {_PARTIAL if is_partial else _RESUME}")
         elif listed:
             eprint("nothing was changed" if repair else "add --repair to deliver them")
         if missing > (repaired or 0) or not _checked(reports):
