@@ -55,6 +55,27 @@ values
      cast(:expires_at as bigint), cast(:key as text), cast(:type as text), cast(:topic as text),
      cast(:content_type as text), cast(:headers as text), cast(:payload as bytea));
 
+-- name: new-rows-given
+-- `unnest` fills a short array with nulls. In a required column, a null means the first value.
+(
+    select id, lane, version, deliver_at, expires_at, key, payload, place,
+        coalesce(route, routes[1]) as route, coalesce(type, types[1]) as type,
+        coalesce(topic, topics[1]) as topic,
+        coalesce(content_type, content_types[1]) as content_type,
+        coalesce(headers, all_headers[1]) as headers
+    from (
+        select cast(:routes as text[]), cast(:types as text[]), cast(:topics as text[]),
+            cast(:content_types as text[]), cast(:headers as text[])
+    ) as arrays (routes, types, topics, content_types, all_headers),
+        unnest(
+            cast(:ids as text[]), routes, cast(:lanes as smallint[]), cast(:versions as bigint[]),
+            cast(:deliver_ats as bigint[]), cast(:expires_ats as bigint[]), cast(:keys as text[]),
+            types, topics, content_types, all_headers, cast(:payloads as bytea[])
+        ) with ordinality as given
+            (id, route, lane, version, deliver_at, expires_at, key, type, topic, content_type,
+             headers, payload, place)
+) as new;
+
 -- name: insert-many
 insert into postroom_outbox
     (id, route, lane, state, version, due_at, deliver_at, expires_at, created_at,
@@ -67,15 +88,7 @@ select
     new.deliver_at, new.expires_at, clock.now,
     new.key, new.type, new.topic, new.content_type, new.headers, new.payload
 from (select {now} + {wake} as now) as clock,
-    unnest(
-        cast(:ids as text[]), cast(:routes as text[]), cast(:lanes as smallint[]),
-        cast(:versions as bigint[]), cast(:deliver_ats as bigint[]),
-        cast(:expires_ats as bigint[]), cast(:keys as text[]), cast(:types as text[]),
-        cast(:topics as text[]), cast(:content_types as text[]), cast(:headers as text[]),
-        cast(:payloads as bytea[])
-    ) with ordinality as new
-        (id, route, lane, version, deliver_at, expires_at, key, type, topic, content_type,
-         headers, payload, place)
+    {new-rows-given}
 order by new.place;
 
 -- name: overdue
@@ -1440,29 +1453,22 @@ insert into postroom_outbox
      key, type, topic, content_type, error, headers, payload)
 select
     new.id, new.route, new.lane,
-    case when new.external then 'sent' when new.deliver_at > clock.now then 'scheduled'
+    case when kind.external then 'sent' when new.deliver_at > clock.now then 'scheduled'
         else 'ready' end,
     new.version,
     case when new.deliver_at > clock.now then new.deliver_at end,
-    case when new.external then clock.log_position else new.deliver_at end,
+    case when kind.external then clock.log_position else new.deliver_at end,
     new.expires_at, clock.now,
-    case when new.external then clock.now end,
+    case when kind.external then clock.now end,
     new.key, new.type, new.topic, new.content_type,
-    case when new.external then {external-mark} end,
+    case when kind.external then {external-mark} end,
     new.headers, new.payload
 from (
     select {put-position},
         {now} + case when false = any (cast(:externals as boolean[])) then {wake} else 0 end
 ) as clock (log_position, now),
-    unnest(
-        cast(:ids as text[]), cast(:routes as text[]), cast(:lanes as smallint[]),
-        cast(:versions as bigint[]), cast(:deliver_ats as bigint[]),
-        cast(:expires_ats as bigint[]), cast(:keys as text[]), cast(:types as text[]),
-        cast(:topics as text[]), cast(:content_types as text[]), cast(:headers as text[]),
-        cast(:payloads as bytea[]), cast(:externals as boolean[])
-    ) with ordinality as new
-        (id, route, lane, version, deliver_at, expires_at, key, type, topic, content_type,
-         headers, payload, external, place)
+    {new-rows-given},
+    lateral (select (cast(:externals as boolean[]))[new.place]) as kind (external)
 order by new.place;
 
 -- name: replication-source

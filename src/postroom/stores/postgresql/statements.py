@@ -3,6 +3,7 @@
 import os
 import random
 from collections.abc import Collection, Mapping, Sequence
+from typing import Any
 
 from postroom.store import Addressed
 from postroom.store.statement import Statement
@@ -24,7 +25,7 @@ _ARRAYS = {
     "payloads": "payload",
 }
 """Maps each array parameter of the multi-row insert to the column that it fills."""
-
+_LIKE_FIRST = {"route", "type", "topic", "content_type", "headers"}
 
 _MARKS = {"mark", "mark-behind"}
 _SECOND = 1_000_000
@@ -42,18 +43,26 @@ def insert(sql: Mapping[str, str], messages: Sequence[Addressed], now: int | Non
         return Statement(sql["insert-one"], rows, "insert")
     if not rows:
         return Statement(sql["insert-many"], [], "insert")
-    many = {name: [row[column] for row in rows] for name, column in _ARRAYS.items()}
-    return Statement(sql["insert-many"], [{**many, "now": now}], "insert")
+    return Statement(sql["insert-many"], [{**_arrays(rows), "now": now}], "insert")
 
 
 def insert_external(
     sql: Mapping[str, str], messages: Sequence[Addressed], routes: Collection[str], now: int | None
 ) -> Statement:
     """Return one statement for all rows, in which those of these routes are sent and marked."""
-    rows = [new_row(message, 0) for message in messages]
-    many = {name: [row[column] for row in rows] for name, column in _ARRAYS.items()}
+    many = _arrays([new_row(message, 0) for message in messages])
     many["externals"] = [message.route in routes for message in messages]
     return Statement(sql["insert-external"], [{**many, "now": now}], "insert")
+
+
+def _arrays(rows: Sequence[Values]) -> dict[str, list[Any]]:
+    """Leave out the values that `new-rows-given` can supply; psycopg converts each in Python."""
+    arrays = {}
+    for name, column in _ARRAYS.items():
+        values = [row[column] for row in rows]
+        implied = values[0] if values and column in _LIKE_FIRST else None
+        arrays[name] = values[:1] if values.count(implied) == len(values) else values
+    return arrays
 
 
 def statement(
