@@ -3,6 +3,7 @@
 import sqlite3
 import time
 from contextlib import closing, suppress
+from functools import cache
 
 from postroom.errors import StoreError, StoreUnavailable
 from postroom.stores.sqlite.errors import code_of
@@ -26,6 +27,7 @@ def require_library() -> None:
         )
 
 
+@cache
 def _has_json() -> bool:
     with suppress(sqlite3.OperationalError), closing(sqlite3.connect(":memory:")) as connection:
         connection.execute("select * from json_each('[]')")
