@@ -10,6 +10,7 @@ from dataclasses import replace
 from tests.sweep.debounces import with_debounces
 from tests.sweep.foreign import with_foreign_producers
 from tests.sweep.handovers import with_handover_race
+from tests.sweep.late_commits import with_late_shared_commit, with_lost_hook
 from tests.sweep.limits import with_broker_limits
 from tests.sweep.long_calls import with_long_calls
 from tests.sweep.plan import TASKS, ConsumerPlan, Plan, Step, TaskPlan, Trigger
@@ -157,7 +158,9 @@ def generate(seed):
     plan = with_foreign_producers(random.Random(f"foreign {seed}"), plan)
     steps = with_debounces(random.Random(f"debounces {seed}"), plan, steps)
     steps = with_handover_race(random.Random(f"handovers {seed}"), plan, steps)
-    return with_broker_limits(random.Random(f"limits {seed}"), plan, steps)
+    plan, steps = with_broker_limits(random.Random(f"limits {seed}"), plan, steps)
+    steps = with_late_shared_commit(random.Random(f"shared commits {seed}"), plan, steps)
+    return plan, with_lost_hook(random.Random(f"hooks {seed}"), plan, steps)
 
 
 def _incident(rng, plan, kind, at):

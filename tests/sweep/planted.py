@@ -133,7 +133,8 @@ BUGS = {
         "consumer/attempts/calls.py",
         "run(owned) < len(lanes):",
         "run(owned) < len(lanes) and len(rows) == 1:",
-        covered_by="tests/consumer/test_calls.py",
+        "committed without its lane",
+        seed=10,
     ),
     "failed-shared-commit-counts-as-done": Bug(
         "consumer/attempts/calls.py",
@@ -361,7 +362,8 @@ BUGS = {
         "consumer/failure_hooks.py",
         'str(uuid5(_HOOK_IDS, f"{call.id}/{number}"))',
         'Message(type="", payload=b"").id',
-        covered_by="tests/tasks/test_failure_hooks.py",
+        "error",
+        seed=36,
     ),
     "skipped-ticks-are-not-audited": Bug(
         "consumer/scheduler.py",

@@ -8,10 +8,10 @@ confirms, and in half of the seeds accepts a key's next message after a refusal.
 
 A third of the seeds add tasks with failure hooks, a periodic task, unique puts or sensitive
 messages. Those come from a separate random stream, so a change to them leaves the other histories
-as they are. After the recovery, `races.py`, `debounces.py`, `handovers.py` and `limits.py` add
-their parts. The rules are checked before each race, so a new race cannot hide what the earlier
-steps find. At the end, `status` must have a dead letter, a count or a problem for each message
-without an effect.
+as they are. After the recovery, `races.py`, `debounces.py`, `handovers.py`, `limits.py` and
+`late_commits.py` add their parts. The rules are checked before each race, so a new race cannot hide
+what the earlier steps find. At the end, `status` must have a dead letter, a count or a problem for
+each message without an effect.
 
 Limits:
 
