@@ -323,6 +323,7 @@ DRILLS = [
             by_hand("pause the consumer before you create the queue", PAUSE_FOR_REPAIR),
             REPAIR_LOST_MESSAGES[0],
             runbook("topology --apply"),
+            do.refused("resume billing", "has lost at least 6 messages"),
             *REPAIR_LOST_MESSAGES[1:],
         ],
     ),

@@ -14,6 +14,7 @@ from postroom.app.wiring import resources_of
 from postroom.cli.topology_checks import record_bindings
 from postroom.consumer import heartbeat
 from postroom.desk import losses
+from postroom.errors import InvalidOperation
 from postroom.message import SENSITIVE
 from postroom.operations import Operations, Selection
 from postroom.operations.reconcile import in_flight
@@ -428,3 +429,32 @@ async def test_the_printed_repair_keeps_the_order_behind_a_backlog(shop):
     await shop.handle(4)
 
     assert shop.billed == [0, 1, 2, 3, 4]
+
+
+@pytest.mark.parametrize("is_recorded", [False, True])
+async def test_a_resume_waits_for_the_repair_of_a_loss(shop, is_recorded):
+    await shop.lose(1, 2)
+    if is_recorded:
+        await shop.check()
+    await shop.operations.pause(CONSUMER, actor="ada")
+    await shop.send(3)
+
+    with pytest.raises(InvalidOperation, match=r"lost at least 2 messages.* --include-in-flight"):
+        await shop.operations.resume(CONSUMER, actor="ada")
+    report = await shop.operations.reconcile(include_in_flight=True)
+    await shop.operations.repair(report).apply(actor="ada")
+    await shop.send(4)
+    await shop.operations.resume(CONSUMER, actor="ada")
+    await shop.handle(5)
+
+    assert shop.billed == [0, 1, 2, 3, 4, 5]
+
+
+@pytest.mark.parametrize("force", [False, True])
+async def test_a_backlog_or_force_lets_a_resume_pass(shop, force):
+    await shop.operations.pause(CONSUMER, actor="ada")
+    await (shop.lose if force else shop.send)(1, 2)
+
+    result = await shop.operations.resume(CONSUMER, actor="ada", force=force)
+
+    assert (result.changed, result.pause, result.warnings) == (True, None, ())

@@ -37,6 +37,7 @@ from postroom.operations.members import AnyConsumer
 from postroom.operations.reconcile.compare import compare
 from postroom.operations.reconcile.model import Reconciliation
 from postroom.operations.reconcile.repair import plan_repair
+from postroom.operations.reconcile.resuming import require_no_loss
 from postroom.operations.rehearsal import Rehearsal, Rehearser
 from postroom.operations.search import Search, SearchResult, find_messages
 from postroom.operations.selection import Selection, checked_limit, find_message
@@ -403,11 +404,23 @@ class Operations:
         actor: str,
         reason: str = "",
         consumers: Sequence[Consumer] = (),
+        force: bool = False,
     ) -> PauseResult:
-        """End a `pause`, whose arguments these are."""
+        """End a `pause`, whose arguments these are.
+
+        Unless `force` is set, raises InvalidOperation if the consumer is among `consumers` and has
+        lost messages of this outbox, which later ones would overtake.
+        """
         sources = await self._sources(consumers)
         return await change_pause(
-            sources, "resume", consumer=consumer, route=route, task=task, actor=actor, reason=reason
+            sources,
+            "resume",
+            consumer=consumer,
+            route=route,
+            task=task,
+            actor=actor,
+            reason=reason,
+            before_resume=None if force else require_no_loss,
         )
 
     async def trigger(

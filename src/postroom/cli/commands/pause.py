@@ -1,5 +1,7 @@
 """The `pause` and `resume` commands."""
 
+from collections.abc import Awaitable, Callable
+from functools import partial
 from typing import Annotated
 
 import typer
@@ -13,7 +15,7 @@ from postroom.cli.runtime import Json, examples
 from postroom.cli.targets import Target, Targets, run_on_targets
 from postroom.cli.views.status import pause_document
 from postroom.errors import ConsumerNotFound
-from postroom.operations import PauseResult
+from postroom.operations import Operations, PauseResult
 from postroom.store import route_title
 
 app = typer.Typer()
@@ -35,12 +37,6 @@ _NOT_FOUND = (
 
 
 @app.command(
-    "resume",
-    help="End an operator's pause of a consumer, route or periodic task.",
-    epilog=examples("postroom resume billing", "postroom resume --route default --json"),
-)
-@app.command(
-    "pause",
     epilog=examples(
         "postroom pause billing --reason 'the ledger is being migrated'",
         "postroom pause --route default",
@@ -48,7 +44,7 @@ _NOT_FOUND = (
         "postroom pause billing --consumer shop.billing:consumer --json",
     ),
 )
-def pause_or_resume(
+def pause(
     context: typer.Context,
     name: Name = None,
     *,
@@ -63,7 +59,38 @@ def pause_or_resume(
     Processes notice it within seconds, and finish running work. Messages wait, in order. The ticks
     of a paused task are skipped.
     """
-    action = context.command.name
+    _change(context, Operations.pause, (name, route, task), reason, paths, as_json=as_json)
+
+
+@app.command(epilog=examples("postroom resume billing", "postroom resume --route default --json"))
+def resume(
+    context: typer.Context,
+    name: Name = None,
+    *,
+    route: RouteName = None,
+    task: TaskName = None,
+    reason: Reason = "",
+    force: Annotated[
+        bool, typer.Option("--force", help="Resume although the consumer has lost messages.")
+    ] = False,
+    paths: NamedConsumers = None,
+    as_json: Json = False,
+) -> None:
+    """End an operator's pause of a consumer, route or periodic task."""
+    method = partial(Operations.resume, force=force)
+    _change(context, method, (name, route, task), reason, paths, as_json=as_json)
+
+
+def _change(
+    context: typer.Context,
+    method: Callable[..., Awaitable[PauseResult]],
+    subject: tuple[str | None, str | None, str | None],
+    reason: str,
+    paths: list[str] | None,
+    *,
+    as_json: bool,
+) -> None:
+    action, (name, route, task) = context.command.name, subject
     if (name is None and task is None) == (route is None):
         fix = f"run `postroom {action} CONSUMER`, or with `--route NAME` or `--task NAME`"
         raise InvalidUsage("name either a consumer or a route, or a periodic task", fix=fix)
@@ -71,9 +98,14 @@ def pause_or_resume(
 
     async def change(target: Target) -> PauseResult:
         tried.add(target.postroom.name or "")
-        method = target.operations.pause if action == "pause" else target.operations.resume
         return await method(
-            name, route=route, task=task, actor=actor(), reason=reason, consumers=target.consumers
+            target.operations,
+            name,
+            route=route,
+            task=task,
+            actor=actor(),
+            reason=reason,
+            consumers=target.consumers,
         )
 
     async def command(targets: Targets) -> None:

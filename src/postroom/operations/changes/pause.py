@@ -1,6 +1,6 @@
 """Pause and resume a consumer, a route or a periodic task."""
 
-from collections.abc import Sequence
+from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import dataclass, replace
 from typing import Literal
 
@@ -58,6 +58,7 @@ async def change_pause(
     task: str | None,
     actor: str,
     reason: str,
+    before_resume: Callable[[Sources, str], Awaitable[None]] | None = None,
 ) -> PauseResult:
     """Record the change in the database that the processes of the consumer or route read."""
     check_arguments(change_pause, InvalidOperation, consumer=consumer, route=route, reason=reason)
@@ -82,6 +83,8 @@ async def change_pause(
     if action == "pause":
         warnings = await _warnings(sources, database, route)
     elif current := (await pauses_by_route(database.store)).get(route):
+        if consumer is not None and task is None and before_resume is not None:
+            await before_resume(sources, consumer)
         warnings = await _resume_warnings(sources, current, consumer, task)
         await _end_wait(database, current)
     change = store.pause if action == "pause" else store.resume

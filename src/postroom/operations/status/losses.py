@@ -26,7 +26,8 @@ def loss_findings(checks: Sequence[LossCheck]) -> Iterator[StatusFinding]:
                 problem=f"{counted(check.lost, 'sent message')} never reached it, and its broker "
                 "does not have them",
                 fix=f"first run `postroom pause {shell.quote(check.consumer)}`, so that no later "
-                "message overtakes them, and check that the relays have the workers' broker URL; "
+                "message overtakes them; check that the relays have the workers' broker URL, and "
+                "restore any deleted binding with `postroom topology --apply`; "
                 "unless someone has deleted rows of the inbox table, whose effects would repeat, "
                 "deliver them from the outbox, and then resume the consumer",
                 command=("reconcile", CONSUMER_PATH, "--from", check.consumer, *_REPAIR),
