@@ -15,6 +15,7 @@ from postroom import Message, Postroom, Settings, events
 from postroom.checks.finding import POSTROOM
 from postroom.cli.views.status import overview_screen
 from postroom.consumer.attempts import running
+from postroom.consumer.result import Locked
 from postroom.errors import StoreUnavailable
 from postroom.message import State
 from postroom.operations import Operations
@@ -24,6 +25,7 @@ from postroom.operations.status.model import Overview
 from postroom.operations.status.reader import StatusReader
 from postroom.policies.retry import Backoff
 from postroom.store import Query
+from postroom.store.outcome import Settled
 from postroom.store.workers import HandlerStats
 from postroom.stores.memory import MemoryStore
 from postroom.testing.clock import ManualClock
@@ -168,6 +170,44 @@ async def test_a_consumer_that_finishes_other_messages_is_not_stalled(app, clock
     )
 
     assert stalls_of(status) == []
+
+
+@pytest.mark.parametrize(
+    ("keys", "limit", "is_stalled"),
+    [("aab", None, True), ("abb", None, False), ("aab", 300, False)],
+)
+async def test_a_silent_handler_that_holds_up_its_key_is_a_stall(
+    app, clock, keys, limit, is_stalled
+):
+    messages = [Message(type="t", key=key, payload=b"") for key in keys]
+    await store_messages(app.store, messages)
+    started_at = await app.store.now()
+    clock.advance(1.6 * MINUTE)
+    now = await app.store.now()
+    stats = HandlerStats(type="t", handler="export", since=started_at, last_success_at=now)
+    worker = {"concurrency": 8, "started_at": started_at, "handlers": [stats]}
+
+    await record(app.store, attempt_at(started_at, messages[0], limit=limit), **worker)
+    found = stalls_of(await Operations(app).status())
+
+    assert ["later messages of its key wait" in one for one in found] == [True] * is_stalled
+
+
+async def test_a_locked_message_stays_a_problem_while_it_is_tried_again(app, clock):
+    await store_messages(app.store, [Message(type="t", key="a", payload=b"") for _ in range(2)])
+    lanes = (await app.store.lease("w", routes={ROUTE: True}, lease=MINUTE, renewal=MINUTE)).lanes
+    head, second = await app.store.find(Query(route=ROUTE), limit=2)
+    await app.store.settle(lanes, [Settled(head, Locked(MINUTE / 6).as_retry())], keep=True)
+    await app.store.hold(lanes, [second])
+    await record(app.store, concurrency=1, started_at=await app.store.now())
+    waiting = (await Operations(app).status()).problems
+
+    clock.advance(MINUTE / 5)
+    await app.store.sweep(lanes, limit=10, orphans=False)
+
+    assert (await app.store.find(Query(route=ROUTE), limit=1))[0].state is State.READY
+    assert "locked its inbox row" in waiting[0]
+    assert (await Operations(app).status()).problems == waiting
 
 
 async def test_messages_that_have_just_been_freed_get_time_to_start(app, clock, monkeypatch):
@@ -521,12 +561,14 @@ async def test_a_read_only_database_is_named_in_place_of_the_missing_relay(shop)
     execute(url, f"{alter} set default_transaction_read_only = on")
     try:
         async with Postroom.from_url(url, broker="memory:") as viewer:
-            (finding,) = (await Operations(viewer).status()).findings
+            status = await Operations(viewer).status()
+            (finding,) = status.findings
     finally:
         execute(url, "set default_transaction_read_only = off", f"{alter} reset all")
 
     assert finding.code == "database_down"
     assert "read-only" in finding.problem
+    assert status.health == "unhealthy"
 
 
 @on("postgresql-rabbitmq")

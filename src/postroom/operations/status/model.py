@@ -229,7 +229,12 @@ class Status:
     @property
     def health(self) -> HealthStatus:
         """`unhealthy` if a broker or database cannot be used, `degraded` for any other problem."""
-        if any(one.error for one in self.brokers) or any(self.consumer_databases.values()):
+        is_down = any(one.code is ProblemCode.DATABASE_DOWN for one in self.findings)
+        if (
+            is_down
+            or any(one.error for one in self.brokers)
+            or any(self.consumer_databases.values())
+        ):
             return "unhealthy"
         return "degraded" if self.problems else "healthy"
 

@@ -617,6 +617,10 @@ async def _route_status(
     running_keys = {row.message.key for row in handed_over} - {None}
     if consumer_of(route) is not None:
         rows = list(filter(needs_attention, rows))
+        if counts[State.HELD] and 0 < counts[State.READY] <= _SAMPLED:
+            # A row is ready during each further wait for its lock, and still blocks its key.
+            ready = await store.find(Query(states=(State.READY,), route=route), limit=_SAMPLED)
+            rows += [row for row in ready if row.wait_reason == "locked"]
     blocked_keys = max(stats.blocked_by_route.get(route, 0) - len(running_keys), 0)
     due_since = stats.oldest_unsent_at if stats.due_since is None else stats.due_since
     return RouteStatus(

@@ -3,7 +3,8 @@
 A pause, a rate limit, and an attempt that reports progress or is within its `timeout` or
 `time_limit` are no stall. A wait for a database lock is also reported while other keys continue:
 after 45 seconds or, if the handler has a time limit, when its retry waits for the lock. Cancelling
-does not help then, because the next message waits for the same lock.
+does not help then, because the next message waits for the same lock. Any other attempt that holds
+up its key is reported after 90 seconds.
 """
 
 import asyncio
@@ -27,10 +28,17 @@ from postroom.operations.sources import Sources
 from postroom.operations.status.attempts import SET_CONCURRENCY, is_within_own_limit
 from postroom.operations.status.model import ConsumerStatus, Status
 from postroom.operations.status.problems import ProblemCode, StatusFinding
+from postroom.store import Query, inbox_route
 from postroom.store.lock_holders import LockHolders
 from postroom.store.workers import Worker
 
 STALLED_AFTER = timedelta(seconds=45)
+_KEY_STALLED_AFTER = 2 * STALLED_AFTER
+_MAX_KEYS = 5
+_IF_SLOW = (
+    "if handlers may take that long, let them call `context.report_progress`, or give them a "
+    "`timeout`; if they hang, restart the worker, which runs their messages again"
+)
 _TIMEOUT = 3.0
 """Seconds for the database to tell who holds a lock."""
 _HEARTBEAT_DELAY = timedelta(seconds=5)
@@ -196,7 +204,7 @@ def _may_wait(workers: Sequence[Worker]) -> bool:
 async def _partial_stall(
     inbox: ConsumerStatus, now: datetime, sources: Sources
 ) -> StatusFinding | None:
-    """Return a finding if a lock holds up some keys while the others continue."""
+    """Return a finding if a lock or a handler holds up some keys while the others continue."""
     suspects = [attempt for attempt in inbox.attempts if _may_be_blocked(attempt, now)]
     if not suspects:
         return None
@@ -204,9 +212,31 @@ async def _partial_stall(
     age = now - oldest.started_at
     locks = await _lock_holders(inbox, sources, age)
     if not locks.is_cause:
-        return None
+        return await _stalled_key(inbox, now, sources)
     problem = f"attempt {oldest.attempt} of {oldest.handler} has been running for {span(age)}"
     return _stall_finding(inbox, problem, locks, sources)
+
+
+async def _stalled_key(
+    inbox: ConsumerStatus, now: datetime, sources: Sources
+) -> StatusFinding | None:
+    """Return a finding for the oldest silent attempt behind which stored messages wait."""
+    store = sources.inbox(inbox.name).store
+    for attempt in inbox.attempts[:_MAX_KEYS]:
+        is_silent = now - attempt.active_at >= _KEY_STALLED_AFTER
+        if attempt.key is None or not is_silent or is_within_own_limit(attempt, now):
+            continue
+        query = Query(
+            states=(State.READY, State.HELD), route=inbox_route(inbox.name), key=attempt.key
+        )
+        if any(row.message.id != attempt.message_id for row in await store.find(query, limit=2)):
+            problem = (
+                f"{attempt.handler} has been running for {span(now - attempt.started_at)} in "
+                f"{attempt.process}, and later messages of its key wait"
+            )
+            finding = _finding(inbox, problem, _IF_SLOW, sources)
+            return replace(finding, message_id=attempt.message_id)
+    return None
 
 
 def _may_be_blocked(attempt: RunningMessage, now: datetime) -> bool:
@@ -234,10 +264,7 @@ def _stall_finding(
     elif inbox.attempts:
         oldest = inbox.attempts[0]
         problem += f". Its longest attempt is {oldest.handler} in {oldest.process}"
-        fix = (
-            "if handlers may take that long, let them call `context.report_progress`, or give them "
-            "a `timeout`; if they hang, restart the worker, which runs their messages again"
-        )
+        fix = _IF_SLOW
         if all(worker.concurrency == 1 for worker in inbox.workers if worker.is_alive):
             problem += ", and its handlers run one at a time"
             fix += f"; to run other keys beside a slow handler, {SET_CONCURRENCY}"

@@ -69,7 +69,9 @@ def running_waits(evidence: Evidence) -> list[Wait]:
             text += f", and is being cancelled by {attempt.cancelled_by}"
         cancel = Repair(
             action="cancel",
-            text="if it hangs, stop it",
+            text="if it hangs, restart its worker, which runs it again in its turn; if it hangs "
+            "again, and its key may continue without it, make it a dead letter, which can end the "
+            "worker's process",
             message_id=evidence.id,
             consumer=attempt.consumer,
         )
