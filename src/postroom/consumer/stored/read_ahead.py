@@ -70,8 +70,13 @@ def stops_key(outcome: Outcome) -> bool:
 class ReadAhead:
     """Each row is queued, running or finished; keys with queued rows run in round-robin order."""
 
-    def __init__(self, is_sequential: Callable[[Message], bool] | None = None) -> None:
-        """Of the keys whose next message `is_sequential`, one transaction runs at a time."""
+    def __init__(
+        self, is_sequential: Callable[[Message], bool] | None = None, *, sorts_keyless: bool = False
+    ) -> None:
+        """Of the keys whose next message `is_sequential`, one transaction runs at a time.
+
+        With `sorts_keyless`, such messages without a key start by seq; all, if it is None.
+        """
         self.rows: dict[int, Row] = {}
         """All rows, by seq."""
         self.queued = 0
@@ -82,6 +87,10 @@ class ReadAhead:
         self._sequential: set[Key] = set()
         """The sequential keys that are ready or running: one, or those of one batch."""
         self._is_sequential = is_sequential
+        self.early: set[int] = set()
+        """The queued rows without a key that wait for `release`, because older ones may exist."""
+        self._sorts_keyless = sorts_keyless
+        self._last_released = 0
         self.running: dict[Key, tuple[Sequence[Row], deque[Row]]] = {}
         """By key: all rows that were taken together, and its own unfinished ones."""
         self.finished: dict[Row, Outcome] = {}
@@ -93,13 +102,19 @@ class ReadAhead:
         """How many keys have queued rows and no running one."""
         return len(self.ready) + len(self.sequential_queue)
 
+    @property
+    def needs_release(self) -> bool:
+        """Whether all queued rows without a key are early, and there are some."""
+        is_waiting = self._last_released in self._queues and self._last_released not in self.early
+        return bool(self.early) and not is_waiting
+
     def begin_read(self, lanes: Iterable[Lane]) -> set[int]:
         """Return the seqs that a read of these lanes must skip; reads must not overlap."""
         self._stopped = {row.key for row, outcome in self.finished.items() if stops_key(outcome)}
         numbers = {lane.number for lane in lanes}
         return {seq for seq, row in self.rows.items() if row.lane.number in numbers}
 
-    def add(self, rows: Iterable[Row]) -> None:
+    def add(self, rows: Iterable[Row], *, keep_order: bool = False) -> None:
         """Queue the rows, except those whose key refuses them; a later read finds those again."""
         for row in rows:
             if row.entry.seq in self.rows:  # it was identified again, and has changed its lane
@@ -113,8 +128,22 @@ class ReadAhead:
                 self._queues[key].append(row)
             else:
                 self._queues[key] = deque((row,))
-                if key not in self.running:
+                if key in self.running:
+                    continue
+                if isinstance(key, int) and not keep_order and self._is_sorted(row.entry.message):
+                    self.early.add(key)
+                else:
                     self._make_ready(key)
+
+    def _is_sorted(self, message: Message) -> bool:
+        return self._sorts_keyless and (not self._is_sequential or self._is_sequential(message))
+
+    def release(self, last_seq: float) -> None:
+        """Let the early rows up to this seq start, oldest first."""
+        for seq in sorted([seq for seq in self.early if seq <= last_seq]):
+            self.early.remove(seq)
+            self._last_released = seq
+            self._make_ready(seq)
 
     def _make_ready(self, key: Key) -> None:
         if self._is_sequential and self._is_sequential(self._queues[key][0].entry.message):
@@ -205,6 +234,7 @@ class ReadAhead:
         self._stopped.add(key)
         self.ready.pop(key, None)
         self.sequential_queue.pop(key, None)
+        self.early -= {key}
         if key not in self.running:
             self._end_turn(key)
         rows = self._queues.pop(key, ())
@@ -234,6 +264,7 @@ class ReadAhead:
         self.finished.clear()
         self.ready.clear()
         self.sequential_queue.clear()
+        self.early.clear()
         self._sequential.intersection_update(self.running)
         self._queues.clear()
         self.queued = 0

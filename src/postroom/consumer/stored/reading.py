@@ -3,7 +3,7 @@
 import math
 import time
 from collections import Counter
-from collections.abc import Sequence
+from collections.abc import Collection, Sequence
 from typing import NamedTuple
 
 from postroom._internal.printable import printable
@@ -47,6 +47,8 @@ class Read(NamedTuple):
     was_low: bool
     is_for_holding: bool = False
     """Whether it expects rows that are blocked, and so take no room in memory."""
+    full_of_keys: Collection[int] = ()
+    """The lanes that are left out only for their rows with a key."""
 
 
 class ReadPlanner:
@@ -70,15 +72,21 @@ class ReadPlanner:
         self._blocked: set[int] = set()
         """The lanes with a backlog that is mostly behind a blocking row."""
         self._was_holding = False
+        self._newest = 0
+        self._read_up_to = [0] * LANES
+        """By lane number: the seq up to which its rows were read."""
+        self._unread: set[int] = set()
+        """The lanes that may have later rows than that."""
         self.wakes_when_low = False
         """Whether the next read waits until the handlers have taken most of the last one."""
 
     @property
     def is_low(self) -> bool:
         """Whether the handlers are about to run out of rows."""
-        has_few_rows = self._ahead.queued < max(self._slots, self._size // 4)
-        has_few_keys = self._ahead.waiting_keys < self._handlers
-        return has_few_rows or has_few_keys
+        ahead = self._ahead
+        has_few_rows = ahead.queued - len(ahead.early) < max(self._slots, self._size // 4)
+        has_few_keys = ahead.waiting_keys < self._handlers
+        return has_few_rows or has_few_keys or ahead.needs_release
 
     def adapt_size(self, finished: int) -> None:
         """Size the next reads by the rows that were finished since the last call."""
@@ -92,7 +100,12 @@ class ReadPlanner:
         was_low = self.is_low
         rows: Counter[int] = Counter()
         sizes: Counter[int] = Counter()
+        with_keyless = set()
         for row in self._ahead.rows.values():
+            if isinstance(row.key, int):
+                if row.is_running:  # a long call must not keep its lane from being read
+                    continue
+                with_keyless.add(row.lane.number)
             rows[row.lane.number] += 1
             sizes[row.lane.number] += len(row.entry.message.payload)
         free_bytes = _MAX_BYTES - sizes.total()
@@ -108,12 +121,16 @@ class ReadPlanner:
         full -= {row.lane.number for row in slow_rows}
 
         lanes = [lane for lane in owned if lane.number not in full]
+        of_keys = full - with_keyless if was_low else ()
         if not lanes:
-            return Read(slow_rows, lanes, 0, 0, 0, was_low)
-        limit = self._size if was_low else self._size * len(lanes) // len(owned)
+            return Read(slow_rows, lanes, 0, 0, 0, was_low, full_of_keys=of_keys)
+        # Lanes are uneven, so it takes ever more rows to release some of the early ones.
+        size = max(self._size, min(len(self._ahead.early), _MAX_READ))
+        limit = size if was_low else self._size * len(lanes) // len(owned)
         busy_lanes = len({lane.number for lane in lanes} & self._backlog) or assumed_busy(lanes)
         max_bytes = max(min(free_bytes, self._max_read_bytes), _MAX_BYTES // LANES)
-        return Read(slow_rows, lanes, limit, max(limit // busy_lanes, 1), max_bytes, was_low)
+        per_lane = max(limit // busy_lanes, 1)
+        return Read(slow_rows, lanes, limit, per_lane, max_bytes, was_low, full_of_keys=of_keys)
 
     def _plan_holding(self, owned: Sequence[Lane], free_bytes: int) -> Read | None:
         """Give every second read to the blocked backlogs, which hide their lanes' other keys."""
@@ -141,7 +158,28 @@ class ReadPlanner:
         behind = Counter([entry.lane for entry in entries if entry.behind])
         self._blocked |= {lane for lane in behind if 2 * behind[lane] > counts[lane]}
         self._blocked &= self._backlog
+
+        last_seqs = {entry.lane: entry.seq for entry in entries}
+        newest = max(last_seqs.values(), default=0)
+        self._newest = max(self._newest, newest)
+        for number in (lane.number for lane in read.lanes):
+            if number in self._backlog or is_at_limit:
+                self._read_up_to[number] = last_seqs.get(number, newest)
+                self._unread.add(number)
+            else:
+                self._read_up_to[number] = self._newest
+                self._unread.discard(number)
         return [lane for lane in read.lanes if lane.number in counts]
+
+    def release_keyless(self, lanes: Sequence[Lane], read: Read) -> None:
+        """Release the early rows before which none of these lanes can have an unread row.
+
+        They do not wait for a key's backlog, even if it hides an older row without a key.
+        """
+        numbers = {lane.number for lane in lanes}
+        self._unread |= numbers - {lane.number for lane in read.lanes}
+        unread = (self._unread & numbers).difference(read.full_of_keys, self._blocked)
+        self._ahead.release(min([self._read_up_to[number] for number in unread], default=math.inf))
 
     def has_backlog(self, lanes: Sequence[Lane], read: Read) -> bool:
         """Return whether the read has left some of these lanes out, or was cut short in one."""

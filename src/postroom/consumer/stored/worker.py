@@ -12,6 +12,9 @@ The relay's whole batches would make every handler wait for the slowest. Here a 
 next key in round-robin order. The worker reads about a second of work ahead, up to about 4,096 rows
 and 16 MiB. A success waits for others only while more are queued or running, and for 0.25 s at
 most. The last one is settled at once, because its row would count as waiting in `status`.
+
+Rows without a key are spread over all lanes. Those that run one at a time start oldest
+first: each waits in memory until every lane has been read up to its seq.
 """
 
 import asyncio
@@ -107,7 +110,10 @@ class InboxWorker(RouteWorker):
 
         self._slot_count = slot_count(consumer)
         has_spare_slots = consumer.concurrency is None and self._slot_count > 1
-        self._ahead = ReadAhead(partial(runs_in_sequence, consumer) if has_spare_slots else None)
+        self._ahead = ReadAhead(
+            partial(runs_in_sequence, consumer) if has_spare_slots else None,
+            sorts_keyless=consumer.concurrency in {None, 1},
+        )
         self._lanes = OccupiedLanes(parts, leases, self._ahead)
         leases.retained = self._lanes.retained
         self._reads = ReadPlanner(parts, self._ahead, leases, options)
@@ -203,7 +209,7 @@ class InboxWorker(RouteWorker):
         self._start_tasks()
         ready = await self.sweeper.sweep(lanes, self._lanes_with_rows)
         if unread := self._unread.begin_read(lanes, None if ready else new_lanes):
-            await self._read(unread)
+            await self._read(unread, lanes)
         return Step(ready=ready)
 
     async def finish_calls(self) -> None:
@@ -288,10 +294,11 @@ class InboxWorker(RouteWorker):
 
     # Read
 
-    async def _read(self, lanes: Sequence[Lane]) -> None:
+    async def _read(self, lanes: Sequence[Lane], owned: Sequence[Lane]) -> None:
         read = self._reads.plan(lanes)
         slow_lanes = sorted({row.lane for row in read.slow_rows})
         await self._hold(slow_lanes, [row.entry for row in read.slow_rows])
+        blocked: Sequence[Entry] = ()
         if read.lanes:
             skip = self._ahead.begin_read(read.lanes)
             in_memory = self._lanes_with_rows()
@@ -315,11 +322,13 @@ class InboxWorker(RouteWorker):
             occupied = await self._lanes.occupy(self._reads.note_result(read, entries))
             entries = [entry for entry in entries if entry.lane in occupied]
             blocked = () if self._is_read_outdated else self._queue(read.lanes, entries, verdicts)
-            self._start_tasks()
-            await self._hold(read.lanes, blocked)
+        # Of several rows, one may be newer than the wake-up, and than a row in another lane.
+        self._reads.release_keyless(owned if len(self._ahead.early) > 1 else lanes, read)
+        self._start_tasks()
+        await self._hold(read.lanes, blocked)
         has_backlog = self._reads.has_backlog(lanes, read)
         self._unread.end_read(has_backlog=has_backlog)
-        if self._reads.needs_another(read):
+        if self._reads.needs_another(read) or (self._ahead.early and len(lanes) < len(owned)):
             self.wakeup.set()
 
     def _queue(
@@ -339,7 +348,7 @@ class InboxWorker(RouteWorker):
             self._database.locks.note_contested(message_id)
         if self._paused_at:
             rows.sort(key=lambda row: self._paused_at.get(row.key, 0))
-        self._ahead.add(rows)
+        self._ahead.add(rows, keep_order=bool(self._paused_at))
         given_up = rows_of([settled.entry for settled in todo.give_up], lanes)
         for row, settled in zip(given_up, todo.give_up, strict=True):
             self._ahead.add_finished(row, settled.outcome)
@@ -391,7 +400,7 @@ class InboxWorker(RouteWorker):
                 if self._consumer.handlers.skips_inbox and await self._discards.drop():
                     self.wakeup.set()
                 rows = self._ahead.take(self._consumer.batch, self._may_share_batch)
-                if self._reads.wakes_when_low and self._reads.is_low:
+                if self._ahead.needs_release or (self._reads.wakes_when_low and self._reads.is_low):
                     self._reads.wakes_when_low = False
                     self.wakeup.set()
                 await self._handle(rows, token, backlog)
@@ -598,7 +607,7 @@ class InboxWorker(RouteWorker):
             self.outage.confirmed()
             self._paused_at.clear()
         was_retry = rows[0].entry.error is not None  # its settle frees the held rows of its key
-        more_will_finish = self._ahead.queued or self._ahead.running
+        more_will_finish = self._ahead.queued > len(self._ahead.early) or self._ahead.running
         if outcome is not HANDLED or was_retry:
             self._settle_now()
         elif not more_will_finish:
