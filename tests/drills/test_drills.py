@@ -160,7 +160,7 @@ DRILLS = [
         "worker is killed",
         incident=[do.kill("run"), do.put()],
         codes=["no_worker"],
-        finding="consumer billing has no worker, and its last one did not stop cleanly",
+        finding="consumer billing has no worker, and one did not stop cleanly",
         remedy=[runbook("run")],
     ),
     Drill(

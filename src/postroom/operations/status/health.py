@@ -52,7 +52,7 @@ from postroom.store.external import ReplicationStatus
 
 _ON_DEMAND = "if a scheduler starts the workers, set health.on_demand"
 _NO_HEARTBEAT = (
-    "its last one did not stop cleanly or cannot write to the database; if it runs, see its /ready"
+    "one did not stop cleanly or cannot write to the database; if it runs, see its /ready"
 )
 _FIX_CAUSE = "fix the cause, then run"
 _PAUSE_DELAY = timedelta(minutes=1)
