@@ -25,6 +25,7 @@ from postroom import (
     ids,
 )
 from postroom.consumer import Result
+from postroom.errors import InvalidMessage
 from postroom.integrations.flask import FlaskPostroom
 from postroom.operations import Operations, Selection
 from postroom.testing.delivering import deliver
@@ -151,13 +152,15 @@ async def test_a_put_of_a_handler_is_not_sensitive_because_its_cause_is(create_a
     assert "postroom-sensitive" not in row.message.headers
 
 
-async def test_plain_bytes_are_put_as_json(create_app):
+async def test_plain_bytes_are_refused_and_a_message_sends_them_unchanged(create_app):
     app = await create_app()
 
     with app.begin() as session:
-        (message,) = app.put(session, b"ab", type="order")
+        with pytest.raises(InvalidMessage, match="payload=body"):
+            app.put(session, b"[7]", type="order")
+        app.put(session, Message(type="order", payload=b"[7]"))
 
-    assert (message.payload, message.content_type) == (b'"YWI="', "application/json")
+    assert [row.message.payload for row in await rows(app, type="order")] == [b"[7]"]
 
 
 async def test_the_pause_of_a_route_does_not_stop_its_local_consumers(create_app):

@@ -1,8 +1,10 @@
 """Encode events as messages."""
 
+import json
 import re
 from annotationlib import Format, get_annotations
 from collections.abc import Callable, Iterable, Mapping, Sequence
+from contextlib import suppress
 from dataclasses import replace
 from datetime import datetime
 from functools import lru_cache
@@ -13,6 +15,7 @@ from uuid import UUID
 from postroom._internal.durations import Duration
 from postroom._internal.fast_init import draft_of
 from postroom._internal.logs import warn_once
+from postroom.codecs.errors import JSON_ERRORS
 from postroom.codecs.revisions import REVISION, known_revision
 from postroom.codecs.roundtrip import payload_of
 from postroom.codecs.serializers import codec_of, field_value
@@ -71,6 +74,8 @@ class PutOptions(TypedDict, total=False):
     """The headers, such as a tenant, for each of whose values the `unique` value is separate."""
 
 
+_JSON_OBJECT = re.compile(r'\s*(\[\s*)?\{\s*"')
+_SERIALIZED = bytes, bytearray, memoryview, str
 _UNIQUE_OPTIONS = frozenset({"unique", "unique_for", "unique_per"})
 _MESSAGE_OPTIONS = frozenset(PutOptions.__annotations__) - _UNIQUE_OPTIONS
 UNIQUE_NEEDS_PUT = "a Message cannot carry `unique` or `unique_for`; pass them to put() with it"
@@ -80,7 +85,8 @@ def encode(event: object, **options: Unpack[PutOptions]) -> Message:
     """Return the event as a message, with a new id; a `Message` keeps its own.
 
     Raises `InvalidMessage`, naming the field and the fix, for values that would not round-trip:
-    NaN, lone surrogates, naive datetimes, and values that do not match their annotations.
+    NaN, lone surrogates, naive datetimes, and values that do not match their annotations. It also
+    refuses a body that is already serialized.
     """
     if isinstance(event, Message) and "type" not in options:
         return from_prebuilt(event, options)
@@ -103,6 +109,8 @@ def encode_to(
     cls: Any = type(event)
     declared = _declared_type(cls) if named is None else None
     if declared is None:
+        if isinstance(event, _SERIALIZED) and not (isinstance(named, type) and choose_codec(named)):
+            _refuse_serialized(event, named)
         declared, cls = _described(event, named)
     key, version = options.get("key"), options.get("version")
     if key is None and declared.key is not None and event is not None:
@@ -133,6 +141,30 @@ def encode_to(
             identity = encoded.type, encoded.topic, encoded.key
             encoded = replace(encoded, id=ids.next_id(identity, content))
     return encoded if codec is None else _with_codec(encoded, codec, event, key)
+
+
+def _refuse_serialized(event: object, named: type | str | None) -> None:
+    """Refuse bytes, and the JSON text of objects; any other text may be meant as a JSON string."""
+    if not isinstance(event, str):
+        problem = f"a {type(event).__name__} value would be sent as a JSON string in Base64"
+        payload = "body" if isinstance(event, bytes) else "bytes(body)"
+    elif _is_json_of_objects(event):
+        problem, payload = "a str that holds JSON would be encoded a second time", "body.encode()"
+    else:
+        return
+    declared = message_type(named) if isinstance(named, type) else None
+    name = named if isinstance(named, str) else declared.name if declared else "your.name"
+    raise InvalidMessage(
+        f"{problem}; pass the dict or event itself, or send it unchanged with "
+        f'put(..., Message(type="{name}", payload={payload})), and move options such as `key` and '
+        "`headers` into the Message"
+    )
+
+
+def _is_json_of_objects(text: str) -> bool:
+    with suppress(*JSON_ERRORS):
+        return bool(_JSON_OBJECT.match(text) and json.loads(text))
+    return False
 
 
 def _content(event: object, payload: bytes, codec: Codec | None) -> bytes:
