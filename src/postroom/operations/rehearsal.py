@@ -17,7 +17,7 @@ from postroom.consumer.failures import hide_if_sensitive, reason_of
 from postroom.consumer.matching import MatchRule
 from postroom.consumer.receiving.checks import split_keys
 from postroom.consumer.receiving.identifier import Identifier
-from postroom.consumer.receiving.identity import UnidentifiedError, identity_error
+from postroom.consumer.receiving.identity import UnidentifiedError, identity_error, stable_name
 from postroom.consumer.skip_advice import ALL_TYPES, advice_by_type, rule_advice, title_and_type
 from postroom.errors import (
     BrokerUnavailable,
@@ -323,6 +323,7 @@ class Rehearser:
         id_rule_error = None
         if not all(self._is_left_out(delivery.message) for delivery in deliveries):
             id_rule_error = self._check_rules(consumer, identifier)
+        without_id = 0
         for sample, delivery in zip(samples, deliveries, strict=True):
             message = delivery.message
             if self._is_left_out(message):
@@ -333,10 +334,14 @@ class Rehearser:
             # The rules `topic` and `destination` have replaced the type of `message`.
             rule = _rule_of(consumer, message if consumer.type_from else sample.message)
             self._count(consumer, message, "sampled", result, error, rule=rule)
+            has_random_id = stable_name(delivery) is not None
+            lacks_id = has_random_id or getattr(delivery, "has_placeholder_id", False)
+            if has_random_id and result == "ok" and consumer.handlers.uses_inbox(message):
+                without_id += 1
             self._messages.append(
                 RehearsedMessage(
                     consumer=consumer.name,
-                    id=None if getattr(delivery, "has_placeholder_id", False) else message.id,
+                    id=None if lacks_id else message.id,
                     type=message.type,
                     key=message.key,
                     version=message.version,
@@ -346,6 +351,13 @@ class Rehearser:
                     matched_by=rule,
                 )
             )
+        if without_id:
+            text = (
+                f"{consumer.name}: `ids` found no id for {without_id} of "
+                f"{counted(len(samples), 'sampled message')}; such a message takes effect again "
+                "if it is redelivered, as after a crash, so let its producer send an id"
+            )
+            self._sources.note("duplicate_risk", text)
 
     async def _judge(
         self, consumer: Consumer, message: Message, error: UnidentifiedError | None

@@ -116,10 +116,13 @@ class Rules:
                 f"body; set {options} on the consumer to take the id from elsewhere"
             )
         tried = "" if rule in (own, native, every_delivery) else f" by {rule_title(rule)}"
+        fallback = "`ids.optional` to handle it at least once"
+        if delivery.native_id:
+            name = "ids.native" if rule is own else f"ids.optional({rule_title(rule)})"
+            fallback = f"`{name}`, which detects a redelivery by its position in the broker"
         raise _no_id(
             f"it has no id{tried}, so duplicates cannot be detected; unless the message is "
-            "malformed, set `ids` on the consumer to take the id from elsewhere, or use "
-            "`ids.optional` to handle it at least once"
+            f"malformed, set `ids` on the consumer to take the id from elsewhere, or use {fallback}"
         )
 
     def type_of(self, delivery: Delivery, body: Body) -> str:
