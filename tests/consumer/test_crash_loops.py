@@ -11,6 +11,7 @@ from typing import Any, cast
 
 import pytest
 
+from postroom._internal.logs import warn_once
 from postroom.connections import run
 from postroom.consumer.attempts import turns
 from postroom.consumer.attempts.admission import Admission
@@ -192,3 +193,26 @@ async def test_workers_that_are_killed_young_use_up_no_start(life):
 
     assert len(starts) == 2
     assert await attempt_with(life(), "long", done) is Result.DONE
+
+
+async def test_a_suspect_that_holds_up_keyless_messages_logs_why(life, caplog):
+    for _ in range(2):
+        async with asyncio.TaskGroup() as group:
+            started = asyncio.Event()
+
+            async def run_until_killed(started=started):
+                started.set()
+                await asyncio.Future()
+
+            attempt = group.create_task(attempt_with(life(), "long", run_until_killed))
+            await started.wait()
+            attempt.cancel()
+    guard = life(lease=3600)
+    guard._orders_keyless = True
+    warn_once.cache_clear()
+
+    attempt = asyncio.ensure_future(attempt_with(guard, "long", done))
+    await until(lambda: "has run for two leases" in caplog.text)
+    guard._stable_at = 0
+
+    assert await attempt is Result.DONE

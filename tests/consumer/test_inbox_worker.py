@@ -8,6 +8,7 @@ import pytest
 
 from postroom import events
 from postroom.consumer import Consumer
+from postroom.consumer.attempts.crash_loops import CrashLoopGuard
 from postroom.consumer.stored import reading
 from postroom.consumer.stored.worker import InboxWorker
 from postroom.errors import StoreUnavailable
@@ -326,3 +327,41 @@ async def test_a_slow_write_of_a_batch_is_not_taken_for_a_lock(billing, monkeypa
     transactions = "select distinct xmin::text from postroom_inbox where message_id = any(%s)"
     assert billing.count(events.LockWait) == 0
     assert len(billing.place.query(transactions, ids)) == 1
+
+
+async def test_a_suspect_that_waits_for_a_stable_worker_lets_other_messages_pass(billing):
+    (suspect,) = store(billing, [OrderPlaced("suspect", 0)], key=None)
+    write(billing, billing.store.start("billing", suspect, 1, most=3))
+    store(billing, orders(4, keys=4)[1:], key=None)
+    await lease_and_die(billing)
+    consumer = billing.consumer(mode="direct", broker=None, concurrency=None, lease="1h")
+    consumer.on("mail", transaction=False)(lambda _: None)  # transactions now take turns
+
+    async with running(billing, consumer):
+        await until(lambda: billing.stored() == 1)
+
+    assert sorted(number for _, number in billing.effects()) == [1, 2, 3]
+
+
+async def test_a_suspect_that_was_passed_does_not_start_beside_a_transaction(billing, monkeypatch):
+    monkeypatch.setattr("postroom.consumer.attempts.turns._MAX_HOLD", 0.01)
+    guards, create = [], CrashLoopGuard.__init__
+    monkeypatch.setattr(CrashLoopGuard, "__init__", lambda *a: guards.append(a[0]) or create(*a))
+    (suspect,) = store(billing, [OrderPlaced("suspect", 0)], key=None)
+    write(billing, billing.store.start("billing", suspect, 1, most=3))
+    await lease_and_die(billing)
+    gate = Gate(billing, 1)
+    consumer = billing.consumer(mode="direct", broker=None, concurrency=None, lease="1h")
+    consumer.on("mail", transaction=False)(lambda _: None)
+
+    async with running(billing, consumer):
+        await until(lambda: billing.count(events.LanesTaken))
+        store(billing, [OrderPlaced("other", 1)], key=None)
+        await until(lambda: gate.started)
+        guards[0]._stable_at = 0
+        await asyncio.sleep(0.4)  # the suspect's wait ends on a real timer
+        started_before = [*gate.started]
+        gate.open()
+        await drained(billing)
+
+    assert (started_before, gate.started) == ([1], [1, 0])

@@ -34,6 +34,7 @@ from collections.abc import Awaitable, Callable, Iterator, Mapping
 from contextlib import suppress
 
 from postroom._internal.cache import BoundedCache
+from postroom._internal.logs import warn_once
 from postroom.consumer.attempts.admission import Admission, NotAdmittedError
 from postroom.consumer.attempts.request import Attempt
 from postroom.consumer.attempts.turns import Turn, Turns, process_turns
@@ -55,6 +56,11 @@ _CLOSE_TIMEOUT = 2.0
 _FIRST_ATTEMPT = 1
 _STABLE_LEASES = 2
 _RECHECK = 0.1
+_KEEPS_ORDER = (
+    "a message without a key was running in repeated crashes, so it and the messages behind it "
+    "wait until this worker has run for two leases"
+)
+_KEEPS_ORDER_FIX = "they continue by themselves; with `key_from`, other keys would not wait"
 _RESET = 0
 """No attempt has this number, so recording a start for it resets the message's count."""
 
@@ -137,6 +143,8 @@ class CrashLoopGuard:
 
         if time.monotonic() < self._stable_at:
             keeps_slot = self._orders_keyless and attempt.message.key is None
+            if keeps_slot:
+                warn_once(f"consumer {self._consumer}", _KEEPS_ORDER, _KEEPS_ORDER_FIX)
             await (wait() if keeps_slot else admission.wait_without_slot(wait))
             if not admission.is_open():
                 raise NotAdmittedError

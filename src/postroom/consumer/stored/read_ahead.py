@@ -41,6 +41,8 @@ class Row:
     """Whether a dead process may have started it."""
     is_forgotten: bool = False
     """Whether its server was replaced while it ran; its outcome is then dropped."""
+    has_lost_turn: bool = False
+    """Whether another sequential key could start while it waited; it must then be read again."""
     handover: HandOver | None = None
     """Set once it may have been handed over."""
     verdict: Outcome | Unavailable | None = None
@@ -164,6 +166,12 @@ class ReadAhead:
         self._sequential.discard(key)
         if self.sequential_queue and not self._sequential:
             self._admit_next()
+
+    def pass_turn(self, key: Key) -> bool:
+        """Let other sequential keys start before this running one; return whether it had a turn."""
+        has_turn = key in self._sequential
+        self._end_turn(key)
+        return has_turn
 
     def add_finished(self, row: Row, outcome: Outcome) -> None:
         """Add a row that needs no handler."""

@@ -425,7 +425,8 @@ class InboxWorker(RouteWorker):
             if not rows:
                 continue
             is_open = partial(self._may_still_start, rows)
-            admission = Admission(is_open, self._slots, token, stand_in=self._extra_task)
+            stand_in = partial(self._extra_task, rows[0])
+            admission = Admission(is_open, self._slots, token, stand_in=stand_in)
             if token is not None and not self._task_steps.needs_token(rows[0]):
                 token.give_back()
                 admission.token = None
@@ -492,7 +493,7 @@ class InboxWorker(RouteWorker):
             expiry = row.entry.message.expires_at
             if expiry and expiry <= self.sweeper.now() - _EXPIRY_GRACE:
                 return False
-            if row.is_forgotten or not self.leases.is_current(row.lane):
+            if row.is_forgotten or row.has_lost_turn or not self.leases.is_current(row.lane):
                 return False
         return not self._is_paused()
 
@@ -562,13 +563,19 @@ class InboxWorker(RouteWorker):
         return len(self._ahead.ready) if self._limiter is None and self._consumer.batch == 1 else 0
 
     @contextmanager
-    def _extra_task(self) -> Iterator[None]:
+    def _extra_task(self, row: Row) -> Iterator[None]:
+        """Let other messages run while a crash suspect waits."""
+        has_passed = self._may_be_passed(row) and self._ahead.pass_turn(row.key)
         self._max_tasks += 1
         self._start_tasks()
         try:
             yield
         finally:
             self._max_tasks -= 1
+            row.has_lost_turn |= has_passed
+
+    def _may_be_passed(self, row: Row) -> bool:
+        return row.entry.message.key is not None or not orders_keyless(self._consumer)
 
     async def _take_token(self, limiter: RateLimiter, has_message: bool) -> bool:
         def demand() -> int:
@@ -587,7 +594,7 @@ class InboxWorker(RouteWorker):
         """Leave the rows to a later read, without counting an attempt."""
         if outcome is not NOT_ADMITTED:
             self._pause_once(outcome.reason)
-            if rows[0].entry.message.key is not None or not orders_keyless(self._consumer):
+            if self._may_be_passed(rows[0]):
                 self._paused_at[rows[0].key] = time.monotonic()
         for row in rows:
             self._abort(row)
