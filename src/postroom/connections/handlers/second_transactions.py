@@ -9,10 +9,12 @@ from typing import Any, NoReturn
 
 from postroom.connections.await_check import current_check, is_sqlalchemy
 from postroom.connections.detect import client_name
+from postroom.connections.handlers.session_claims import SessionClaims, current_claims
 from postroom.message.derived_ids import connections_in_use
 
 _LISTENERS = (
     "postroom.connections.sqlalchemy.second_sessions",
+    "postroom.connections.sqlalchemy.shared_sessions",
     "postroom.connections.sqlalchemy.state",
 )
 _running = ContextVar["RunningHandler | None"]("postroom_running_handler", default=None)
@@ -22,9 +24,10 @@ class RunningHandler:
     """Surrounds a handler that has a transaction; `second_sessions` has the rules."""
 
     __slots__ = (
-        "_refusal",
-        "_token",
+        "_tokens",
         "after_commit",
+        "checked",
+        "claims",
         "committed",
         "connection",
         "is_running",
@@ -34,14 +37,20 @@ class RunningHandler:
     )
 
     def __init__(
-        self, connection: Any, runner: object, after_commit: list[Callable[[], Awaitable[None]]]
+        self,
+        connection: Any,
+        runner: object,
+        after_commit: list[Callable[[], Awaitable[None]]],
+        claims: SessionClaims,
     ) -> None:
         """`after_commit` collects the listeners of the sessions that join."""
         self.connection = connection
         self.runner = runner
         self.after_commit = after_commit
         self.is_running = True
-        self._refusal: str | None = None
+        self.claims = claims
+        self.checked: set[object] = set()
+        """The connections on which it has sent a statement."""
         self.shared: dict[object, Any] = {}
         """By each of the handler's connections that a session has joined."""
         self.sent: set[tuple[Any, str]] = set()
@@ -58,12 +67,12 @@ class RunningHandler:
 
     def refuse(self, reason: str) -> NoReturn:
         """Raise, and fail the attempt even if the handler catches the error."""
-        self._refusal = reason
-        raise RuntimeError(reason)
+        self.claims.refuse(reason)
 
     def __enter__(self) -> None:
         """Start watching."""
-        self._token = _running.set(self)
+        self.claims.expire()
+        self._tokens = _running.set(self), current_claims.set(self.claims)
 
     def __exit__(self, kind: type[BaseException] | None, *_: object) -> None:
         """Raise after a refusal, or if a joined session has left work or has undone another's."""
@@ -71,9 +80,12 @@ class RunningHandler:
         self.connection = self.runner = None
         self.sent.clear()
         self.committed.clear()
-        _running.reset(self._token)
-        if self.shared or self._refusal:
-            problems = [self._refusal, *(shared.end() for shared in self.shared.values())]
+        self.checked.clear()
+        _running.reset(self._tokens[0])
+        current_claims.reset(self._tokens[1])
+        if self.shared or self.claims.refusal:
+            problems = [self.claims.refusal, *(shared.end() for shared in self.shared.values())]
+            self.claims.refusal = None
             self.shared.clear()
             if kind is None and any(problems):
                 raise RuntimeError(next(filter(None, problems)))

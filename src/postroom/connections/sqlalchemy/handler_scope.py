@@ -21,6 +21,7 @@ from sqlalchemy.orm import Session, scoped_session
 from sqlalchemy.util import greenlet_spawn
 
 from postroom.connections.handlers.call_scope import CallScope, CallSessions
+from postroom.connections.handlers.session_claims import claims_of_call
 from postroom.connections.sqlalchemy.registry import OwnSessions, close_all
 from postroom.connections.sqlalchemy.uncommitted import (
     UsedSessions,
@@ -71,10 +72,10 @@ def call_sessions(factory: Any, awaited: bool) -> CallSessions:
 @contextmanager
 def _sync_call(factory: Any) -> Iterator[None]:
     if not isinstance(factory, scoped_session):
-        with thread_lock(), UsedSessions():
+        with thread_lock(), claims_of_call(), UsedSessions():
             yield
         return
-    with thread_lock(), _own_sessions(factory) as own, UsedSessions():
+    with thread_lock(), claims_of_call(), _own_sessions(factory) as own, UsedSessions():
         yield
         require_unchanged(own.finished())
 
@@ -85,10 +86,12 @@ async def _async_call(factory: Any) -> AsyncIterator[CallScope]:
     scoped = _own_sessions_async(factory) if is_scoped else nullcontext()
     threads = _CallThreads(factory)
     try:
-        async with scoped as own, UsedSessions():
-            yield threads.scope
-            if own:
-                await greenlet_spawn(require_unchanged, own.finished() + threads.idle_sessions())
+        with claims_of_call():
+            async with scoped as own, UsedSessions():
+                yield threads.scope
+                if own:
+                    sessions = own.finished() + threads.idle_sessions()
+                    await greenlet_spawn(require_unchanged, sessions)
     finally:
         if is_scoped:
             threads.close()

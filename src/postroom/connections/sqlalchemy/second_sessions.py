@@ -3,9 +3,12 @@
 A session joins the handler's transaction if it begins in the handler's task or thread, and uses the
 pool of one of the handler's connections at the same isolation level. It gets a `Connection` of its
 own on the handler's database session, and its transaction is a savepoint there. Every other
-connection that the handler opens refuses a commit that has certainly written. It also refuses a
+connection that the handler uses refuses a commit that has certainly written. It also refuses a
 statement on a table that the handler or a joined session has committed to: it would read stale
 rows, or wait forever for the handler's own locks.
+
+A session whose transaction began before the handler joins only if that transaction has certainly
+not written, which MySQL and SQL Server do not show.
 
 Invariant: a session's rollback undoes only that session's work, or the attempt fails. A savepoint
 covers all later statements, so that of a session which has only read is released before anyone else
@@ -17,10 +20,11 @@ import re
 from collections.abc import Callable
 from functools import partial
 from typing import Any
+from weakref import WeakKeyDictionary
 
 from sqlalchemy import Connection, Engine, event
 from sqlalchemy.exc import DBAPIError
-from sqlalchemy.orm import Session, SessionTransaction
+from sqlalchemy.orm import Session, SessionTransaction, SessionTransactionOrigin
 from sqlalchemy.orm.session import SessionTransactionState
 from sqlalchemy.util import greenlet_spawn
 
@@ -31,6 +35,7 @@ from postroom.connections.failures.outages import code_of
 from postroom.connections.failures.sqlstates import IN_FAILED_TRANSACTION
 from postroom.connections.handlers.commit_guard import SavepointNeededError
 from postroom.connections.handlers.second_transactions import RunningHandler, running_handler
+from postroom.connections.handlers.session_claims import SessionClaims, current_claims
 from postroom.connections.sqlalchemy.client import begin_on_sqlite
 from postroom.connections.sqlalchemy.savepoints import (
     Values,
@@ -42,12 +47,14 @@ from postroom.connections.sqlalchemy.savepoints import (
 from postroom.connections.sqlalchemy.sessions import (
     INTERNAL,
     connections_of,
+    has_written,
     is_own_listener,
     outer_transactions,
     savepoint_connections,
     sync_target,
     wrap_connect,
 )
+from postroom.connections.sqlalchemy.uncommitted import pending_changes, take_over
 from postroom.connections.steps import savepoint_name
 from postroom.message.derived_ids import connections_in_use
 
@@ -56,6 +63,11 @@ _REFUSED = (
     "the handler commits a write on a connection of its own, which a retry would repeat; nothing "
     "was committed. Write on `context.connection` or on a session of the engine that you pass to "
     f"`Postroom.from_engine`, or allow that commit in {_SEPARATE} or with transaction=False"
+)
+_BEGAN_EARLIER = (
+    "the handler commits a write on a session or connection that was opened before the handler, "
+    "which a retry would repeat; nothing was committed. Call the session's commit() or close() "
+    "after each use outside a handler, such as at import, or write on `context.connection`"
 )
 _STALE = (
     "the handler uses the table {} on a connection of its own, which cannot see what the handler "
@@ -90,6 +102,9 @@ _STARTS_WITH_CTE = re.compile(r"\s*with\b", re.IGNORECASE)
 _CHANGES_SCHEMA = re.compile(
     r"\s*(create|alter|drop|rename|truncate)\s+(?!temporary\b)", re.IGNORECASE
 )
+_CHECK = "_postroom_write_check"
+_separate = WeakKeyDictionary[Connection, SessionClaims]()
+"""The connections that were opened in `separate_commits`, each with its run."""
 
 
 def _has_written(cursor: Any, statement: str, context: Any) -> bool:
@@ -331,17 +346,48 @@ def _on_create(_session: Session, transaction: SessionTransaction) -> None:
     if handler.runner != running_task_or_thread() or not is_sqlalchemy(handler.connection):
         return
     if transaction.session is not sync_target(handler.connection):
-        vars(transaction)["_connection_for_bind"] = partial(_connect, handler, transaction)
+        vars(transaction)["_connection_for_bind"] = partial(_connect, handler, transaction, set())
         vars(transaction)["commit"] = partial(_commit, handler, transaction)
+
+
+def adopt(handler: RunningHandler, session: Session) -> bool:
+    """At the handler's first use, let the session join, unless it has earlier work."""
+    transaction, earlier = session.get_transaction(), connections_of(session)
+    if transaction is not None:
+        is_implicit = transaction.origin is SessionTransactionOrigin.AUTOBEGIN
+        if not is_implicit or session.in_nested_transaction() or session in outer_transactions:
+            return False
+        vars(transaction)["commit"] = partial(_commit, handler, transaction)
+        has_flushed = transaction._new or transaction._dirty or transaction._deleted
+        if has_flushed or pending_changes(session):
+            return False
+        vars(transaction)["_connection_for_bind"] = partial(_connect, handler, transaction, earlier)
+    if not earlier:
+        take_over(session)
+    return True
+
+
+def _close_readers(transaction: SessionTransaction, earlier: set[Connection]) -> None:
+    """Close the connections from before the handler, if the session owns them and has only read."""
+    entries = [transaction._connections[each] for each in earlier]
+    earlier.clear()
+    if all(is_own and has_written(connection) is False for connection, _, _, is_own in entries):
+        transaction._connections.clear()
+        for connection, *_ in entries:
+            connection.close()
+        take_over(transaction.session)
 
 
 def _connect(
     handler: RunningHandler,
     transaction: SessionTransaction,
+    earlier: set[Connection],
     bind: Engine | Connection,
     options: Any,
 ) -> Connection:
     session = transaction.session
+    if earlier and running_handler() is handler:
+        _close_readers(transaction, earlier)
     is_new = isinstance(bind, Engine) and bind not in transaction._connections
     if is_new and running_handler() is handler and not session.twophase:
         wanted = {**bind.get_execution_options(), **session.execution_options, **(options or {})}
@@ -370,11 +416,16 @@ def _modes(connection: Connection) -> list[str]:
     return [name for name, option in options.items() if option.transactional]
 
 
+def handler_connections(handler: RunningHandler) -> set[Connection]:
+    """Return the connections of a handler's transaction, which must be SQLAlchemy's."""
+    own = sync_target(handler.connection)
+    return connections_of(own) if isinstance(own, Session) else {own}
+
+
 def _shared_with(
     handler: RunningHandler, engine: Engine, options: dict[str, Any]
 ) -> _SharedTransaction | None:
-    own = sync_target(handler.connection)
-    for parent in connections_of(own) if isinstance(own, Session) else (own,):
+    for parent in handler_connections(handler):
         has = parent.get_execution_options()
         is_same = all(options.get(name) == has.get(name) for name in _modes(parent))
         if parent.engine.pool is engine.pool and is_same and not parent._is_autocommit_isolation():
@@ -398,7 +449,11 @@ def _commit(
         transaction._prepare_impl()  # its flush may be the first statement
     joined = [each for each in transaction._connections if isinstance(each, JoinedConnection)]
     if not joined:
-        SessionTransaction.commit(transaction)
+        try:
+            SessionTransaction.commit(transaction)
+        except RuntimeError:
+            session.rollback()  # after a refusal, or a global session would fail every retry
+            raise
         return
     values: Values = {}
     commit_without_listeners(transaction, values)
@@ -422,7 +477,33 @@ def _notify(session: Session, listeners: list[Callable[[Session], None]], values
 def _on_execute(_cursor: object, statement: str, *rest: Any) -> None:
     handler, context = running_handler(), rest[-1]
     if handler and context and not context.execution_options.get(INTERNAL):
-        handler.sent.add((context.root_connection, statement[:_EXAMINED]))
+        connection = context.root_connection
+        handler.sent.add((connection, statement[:_EXAMINED]))
+        if connection not in handler.checked:
+            handler.checked.add(connection)
+            _check_if_earlier(handler, connection, statement)
+
+
+def _check_if_earlier(handler: RunningHandler, connection: Connection, statement: str) -> None:
+    """Watch a connection that was opened before the handler."""
+    if isinstance(connection, JoinedConnection) or _separate.get(connection) is handler.claims:
+        return
+    check = vars(connection).get(_CHECK)
+    if check is None:
+        if _is_handlers(handler, connection):
+            return
+        check = _WriteCheck(handler, connection)
+    elif check.handler is handler:
+        return
+    check.handler, check.refusal = handler, _BEGAN_EARLIER
+    check.before_statement(conn=connection, statement=statement)
+
+
+def _is_handlers(handler: RunningHandler, connection: Connection) -> bool:
+    # Only the handler's own task or thread finds its scoped session.
+    is_known = not callable(handler.connection) or handler.runner == running_task_or_thread()
+    is_known &= is_sqlalchemy(handler.connection)
+    return is_known and connection in handler_connections(handler)
 
 
 @event.listens_for(Session, "after_commit")
@@ -436,13 +517,15 @@ event.listen(Session, "after_rollback", partial(_on_commit, is_commit=False))
 
 
 class _WriteCheck:
-    """Refuses the commit of a connection's writes, while the handler that opened it runs."""
+    """Refuses the commit of a connection's writes, while a handler that uses it runs."""
 
     def __init__(self, handler: RunningHandler, connection: Connection) -> None:
-        self._handler = handler
+        vars(connection)[_CHECK] = self
+        self.handler = handler
+        self.refusal = _REFUSED
         self._has_written = [False]
         """For the transaction, and each of its savepoints."""
-        event.listen(connection, "before_cursor_execute", self._before_statement, named=True)
+        event.listen(connection, "before_cursor_execute", self.before_statement, named=True)
         event.listen(connection, "after_cursor_execute", self._after_statement, named=True)
         event.listen(connection, "savepoint", lambda *_: self._has_written.append(False))
         event.listen(connection, "release_savepoint", partial(self._end_savepoint, is_kept=True))
@@ -450,37 +533,39 @@ class _WriteCheck:
         event.listen(connection, "rollback", self._reset)
         event.listen(connection, "commit", self._check, insert=True)
 
-    def _before_statement(self, *, conn: Connection, statement: str, **_: object) -> None:
-        for parent, sql in self._handler.committed.copy():
+    def before_statement(self, *, conn: Connection, statement: str, **_: object) -> None:
+        """Refuse a statement on a table that the handler has committed to."""
+        for parent, sql in self.handler.committed.copy():
             is_stale = parent is not conn and _database_of(parent) == _database_of(conn)
             for table in _CHANGED_TABLE.findall(sql) if is_stale else ():
                 if re.search(rf"\b{table}\b", statement, re.IGNORECASE):
-                    self._handler.refuse(_STALE.format(table))
+                    self.handler.refuse(_STALE.format(table))
 
     def _after_statement(self, *, cursor: Any, statement: str, context: Any, **_: object) -> None:
         self._has_written[-1] |= _has_written(cursor, statement, context)
 
     def _end_savepoint(self, *_: object, is_kept: bool) -> None:
         if len(self._has_written) > 1:
-            has_written = self._has_written.pop()
-            self._has_written[-1] |= has_written and is_kept
+            is_written = self._has_written.pop()
+            self._has_written[-1] |= is_written and is_kept
 
     def _reset(self, *_: object) -> None:
         self._has_written = [False]
 
     def _check(self, connection: Connection) -> None:
-        has_written = any(self._has_written)
+        handler = running_handler() if any(self._has_written) else None
         self._reset()
-        is_refused = has_written and running_handler() is self._handler
-        if is_refused and not connection._is_autocommit_isolation():  # that is explicit too
+        if handler and not connection._is_autocommit_isolation():  # that is explicit too
             connection.connection.rollback()  # SQLAlchemy assumes that a failed commit has
-            self._handler.refuse(_REFUSED)
+            handler.refuse(self.refusal)
 
 
 def _checked_connection(create: Callable[[Engine], Connection], engine: Engine) -> Connection:
     connection = create(engine)
     if (handler := running_handler()) is not None:
         _WriteCheck(handler, connection)
+    elif (claims := current_claims.get()) is not None:
+        _separate[connection] = claims
     return connection
 
 

@@ -96,7 +96,7 @@ savepoint_connections: WeakSet[Connection] = WeakSet()
 
 def write_bind(session: Session, arguments: Mapping[str, Any]) -> Engine | Connection:
     """Return the session's bind for writes, which a read/write router may choose separately."""
-    if not _overrides_get_bind(session) or "bind" in arguments:
+    if not overrides_get_bind(session) or "bind" in arguments:
         return arguments.get("bind") or session.get_bind(**arguments)
     # Routers recognize a write by this flag or by the clause, as SQLAlchemy's manual shows.
     flushing, session._flushing = session._flushing, True  # noqa: SLF001
@@ -191,8 +191,8 @@ def connections_of(session: Session) -> set[Connection]:
 def _usage(session: Session, connection: Connection, *, explicit: bool, may_span: bool) -> _Usage:
     if not may_span:
         return _Usage(explicit, written=True, is_routed=False)  # saves a round trip
-    written = _has_written(connection) is not False
-    usage = _Usage(explicit, written, is_routed=_overrides_get_bind(session))
+    written = has_written(connection) is not False
+    usage = _Usage(explicit, written, is_routed=overrides_get_bind(session))
     if not usage.written:
         event.listen(connection, "before_cursor_execute", usage.note, named=True)
         event.listen(connection, "rollback_savepoint", usage.note_rollback)
@@ -208,7 +208,7 @@ def _check(session: Session) -> None:
     if not session._flushing:  # noqa: SLF001
         session.flush()
     for other in connections_of(session) - joined.keys():
-        written = _has_written(other)
+        written = has_written(other)
         if written is False:
             continue
         for ours, usage in joined.items():
@@ -233,7 +233,7 @@ def _warn_once(database: str) -> None:
     )
 
 
-def _has_written(connection: Connection) -> bool | None:
+def has_written(connection: Connection) -> bool | None:
     """Return whether its transaction has changed anything; None for other databases."""
     if connection.dialect.name == "postgresql":
         return connection.exec_driver_sql("select txid_current_if_assigned()").scalar() is not None
@@ -386,10 +386,11 @@ def joins_connection(session: Session) -> bool:
 
 
 def _may_span(session: Session) -> bool:
-    return bool(session.binds) or _overrides_get_bind(session) or len(connections_of(session)) > 1
+    return bool(session.binds) or overrides_get_bind(session) or len(connections_of(session)) > 1
 
 
-def _overrides_get_bind(session: Session) -> bool:
+def overrides_get_bind(session: Session) -> bool:
+    """Return whether the session chooses its engines itself."""
     return getattr(session.get_bind, "__func__", None) is not Session.get_bind
 
 

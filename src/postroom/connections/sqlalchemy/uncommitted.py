@@ -164,7 +164,7 @@ class UsedSessions:
             # Only Postroom's own threads show whether they already run other work.
             is_in_executor = isinstance(user, WorkingThread) and lock is None
             if not is_in_executor and _uses_given_engine(session):
-                readers[session] = partial(_unless_busy, busy, _expire_for_reuse)
+                readers[session] = partial(_unless_busy, busy, expire_for_reuse)
             if changes:
                 with suppress(SQLAlchemyError):
                     session.rollback()
@@ -197,7 +197,7 @@ def _uses_given_engine(session: Session) -> bool:
     return any(_is_given(connection.engine) for connection in connections_of(session))
 
 
-def _expire_for_reuse(session: Session) -> None:
+def expire_for_reuse(session: Session) -> None:
     """Expire its objects as a commit would, or the next run's queries would return old values."""
     if session.expire_on_commit and not (session.in_transaction() or session in closed_after_run):
         session.expire_all()
@@ -209,7 +209,7 @@ def _warn_if_left_in_thread(session: Session, user: object, message_type: str | 
         return
     # The thread may be using the session, so this sends no query, and may see it change.
     with suppress(Exception):
-        if _has_tried_to_write(session) or _pending_changes(session):
+        if _has_tried_to_write(session) or pending_changes(session):
             warn_once(type_title(message_type or "a batch"), _IN_THREAD, _IN_THREAD_FIX)
 
 
@@ -254,7 +254,7 @@ def changes_in(session: Session, *, is_final: bool = False) -> set[str] | None:
 
     `is_final` means that the transaction is about to end, so an unknown result is logged.
     """
-    if changes := _pending_changes(session):
+    if changes := pending_changes(session):
         return changes
     answers = [writes.find(connection) for connection, writes in _writes_of(session).items()]
     changes = changes.union(*filter(None, answers))
@@ -271,7 +271,7 @@ def changes_at_close(session: Session) -> set[str]:
 
     An async connection cannot be asked before that.
     """
-    changes = _pending_changes(session)
+    changes = pending_changes(session)
 
     def add_writes(connection: Connection) -> None:
         written = _writes[connection].find(connection)
@@ -288,7 +288,8 @@ def _warn_of_unknown(writes: Writes) -> None:
     warn_once(type_title(writes.message_type or "a batch"), _UNKNOWN, _UNKNOWN_FIX)
 
 
-def _pending_changes(session: Session) -> set[str]:
+def pending_changes(session: Session) -> set[str]:
+    """Name the changes that it has not yet sent to the database."""
     if not session.in_transaction():
         return set()
     changed = [*session.new, *session.deleted, *filter(session.is_modified, session.dirty)]
@@ -336,6 +337,13 @@ def sqlite_readers() -> list[Session]:
         and transaction.is_active
         and len(connections_of(transaction.session)) == 1
     ]
+
+
+def take_over(session: Session) -> None:
+    """Treat it as the running handler's session, because nothing in it is other code's work."""
+    if (used := _current.get()) is not None and not used.has_ended:
+        _used_outside.discard(session)
+        used.add(session)
 
 
 def _note_use(session: Session, _subject: object = None) -> None:

@@ -48,6 +48,7 @@ from postroom.connections.handlers.interrupts import (
     resolved,
 )
 from postroom.connections.handlers.second_transactions import RunningHandler, watch_sqlalchemy
+from postroom.connections.handlers.session_claims import SessionClaims
 from postroom.connections.idle import handler_pools
 from postroom.connections.transaction import join, join_async
 from postroom.consumer.concurrency import slot_count
@@ -192,6 +193,7 @@ class Executor:
         scope.runner = running_task_or_thread()
         hook_check = HookAwaitCheck(scope.runner)
         transaction = None
+        has_committed = False
         in_thread: AbstractContextManager[None] = _NOTHING
         if isinstance(job, ThreadJob):
             in_thread = WorkingThread(work_of(scope.await_check), is_helper=False)
@@ -218,7 +220,7 @@ class Executor:
                         _check_after_listeners(connection, cleanup)
                         _commit_of.set(scope.runner)
                     scope.is_committing = True
-                if scope.is_committing:
+                if has_committed := scope.is_committing:
                     await transaction.notify_listeners()
                     return result
         except Exception as error:
@@ -234,8 +236,10 @@ class Executor:
         finally:
             scope.is_committing = False
             scope.runner = scope.joined = None
-            if transaction is not None and transaction.turn is not None:
-                transaction.turn.release()
+            if transaction is not None:
+                if transaction.turn is not None:
+                    transaction.turn.release()
+                transaction.claims.release(has_failed=not has_committed)
         # `begin` suppressed the error. Returning would acknowledge a message that had no effect.
         self.must_confirm = True
         raise failure
@@ -284,6 +288,7 @@ class Transaction:
         "_handler_name",
         "_job",
         "_outbox",
+        "claims",
         "connection",
         "has_handler",
         "joined",
@@ -298,6 +303,7 @@ class Transaction:
         self.connection = connection
         self.scope = scope
         self.has_handler = False
+        self.claims = SessionClaims()
         self.turn: asyncio.Lock | None = None
         """`Executor.turn`, once this transaction holds it."""
         self._handler_name = ""
@@ -372,7 +378,9 @@ class Transaction:
         try:
             with guard or _NOTHING:
                 async with commits.during_handler(has_savepoint=has_savepoint):
-                    with RunningHandler(self.joined.connection, self.scope.runner, self.listeners):
+                    with RunningHandler(
+                        self.joined.connection, self.scope.runner, self.listeners, self.claims
+                    ):
                         await self._call(handler, event, context)
                     if commits.is_used:
                         await self.finish_puts()
