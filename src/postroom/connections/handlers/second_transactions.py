@@ -3,14 +3,16 @@
 import sys
 from collections.abc import Awaitable, Callable, Container, Iterator
 from contextlib import contextmanager, nullcontext
-from contextvars import ContextVar
+from contextvars import ContextVar, Token
 from importlib import import_module
-from typing import Any, NoReturn
+from typing import TYPE_CHECKING, Any, NoReturn
 
 from postroom.connections.await_check import current_check, is_sqlalchemy
 from postroom.connections.detect import client_name
-from postroom.connections.handlers.session_claims import SessionClaims, current_claims
 from postroom.message.derived_ids import connections_in_use
+
+if TYPE_CHECKING:
+    from postroom.connections.handlers.session_claims import SessionClaims
 
 _LISTENERS = (
     "postroom.connections.sqlalchemy.second_sessions",
@@ -71,8 +73,7 @@ class RunningHandler:
 
     def __enter__(self) -> None:
         """Start watching."""
-        self.claims.expire()
-        self._tokens = _running.set(self), current_claims.set(self.claims)
+        self._tokens: tuple[Token[Any], ...] = self.claims.begin_handler(), _running.set(self)
 
     def __exit__(self, kind: type[BaseException] | None, *_: object) -> None:
         """Raise after a refusal, or if a joined session has left work or has undone another's."""
@@ -81,8 +82,8 @@ class RunningHandler:
         self.sent.clear()
         self.committed.clear()
         self.checked.clear()
-        _running.reset(self._tokens[0])
-        current_claims.reset(self._tokens[1])
+        for token in self._tokens:
+            token.var.reset(token)
         if self.shared or self.claims.refusal:
             problems = [self.claims.refusal, *(shared.end() for shared in self.shared.values())]
             self.claims.refusal = None

@@ -8,7 +8,7 @@ because the waiting run may hold a lock in the database that the earlier run nee
 import threading
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
-from contextvars import ContextVar
+from contextvars import ContextVar, Token
 from typing import Any, NoReturn
 
 _WAIT = 10.0
@@ -60,9 +60,13 @@ class SessionClaims:
         self.refusal = reason
         raise RuntimeError(reason)
 
-    def expire(self) -> None:
-        """Prepare the sessions for the next handler, which may be one of the same batch."""
+    def begin_handler(self) -> Token[SessionClaims | None]:
+        """Become `current_claims`; each handler of a batch joins its sessions anew."""
         self.known.clear()
+        self._expire()
+        return current_claims.set(self)
+
+    def _expire(self) -> None:
         for expire in self.expirations.values():
             expire(self)
 
@@ -72,7 +76,7 @@ class SessionClaims:
         if not self._queues:
             return
         try:
-            self.expire()
+            self._expire()
         finally:
             for queue in self._queues.copy().values():
                 queue.pop(self, None)
@@ -83,7 +87,7 @@ class SessionClaims:
 def claims_of_call() -> Iterator[None]:
     """Surround a handler without a transaction."""
     claims = SessionClaims()
-    token = current_claims.set(claims)
+    token = claims.begin_handler()
     try:
         yield
     finally:

@@ -11,7 +11,13 @@ the session is left alone, with a warning.
 
 import threading
 from collections.abc import AsyncIterator, Iterator
-from contextlib import asynccontextmanager, contextmanager, nullcontext, suppress
+from contextlib import (
+    AbstractContextManager,
+    asynccontextmanager,
+    contextmanager,
+    nullcontext,
+    suppress,
+)
 from functools import partial
 from typing import Any
 
@@ -21,7 +27,6 @@ from sqlalchemy.orm import Session, scoped_session
 from sqlalchemy.util import greenlet_spawn
 
 from postroom.connections.handlers.call_scope import CallScope, CallSessions
-from postroom.connections.handlers.session_claims import claims_of_call
 from postroom.connections.sqlalchemy.registry import OwnSessions, close_all
 from postroom.connections.sqlalchemy.uncommitted import (
     UsedSessions,
@@ -69,13 +74,19 @@ def call_sessions(factory: Any, awaited: bool) -> CallSessions:
     return _async_call(factory) if awaited else nullcontext(partial(_sync_call, factory))
 
 
+def _claims() -> AbstractContextManager[None]:
+    from postroom.connections.handlers import session_claims  # a producer does not need it
+
+    return session_claims.claims_of_call()
+
+
 @contextmanager
 def _sync_call(factory: Any) -> Iterator[None]:
     if not isinstance(factory, scoped_session):
-        with thread_lock(), claims_of_call(), UsedSessions():
+        with thread_lock(), _claims(), UsedSessions():
             yield
         return
-    with thread_lock(), claims_of_call(), _own_sessions(factory) as own, UsedSessions():
+    with thread_lock(), _claims(), _own_sessions(factory) as own, UsedSessions():
         yield
         require_unchanged(own.finished())
 
@@ -86,7 +97,7 @@ async def _async_call(factory: Any) -> AsyncIterator[CallScope]:
     scoped = _own_sessions_async(factory) if is_scoped else nullcontext()
     threads = _CallThreads(factory)
     try:
-        with claims_of_call():
+        with _claims():
             async with scoped as own, UsedSessions():
                 yield threads.scope
                 if own:
