@@ -3,13 +3,17 @@
 import sqlite3
 from contextlib import closing
 from dataclasses import replace
+from types import SimpleNamespace
 
 import pytest
 
 from postroom.connections import run
 from postroom.consumer.stored import reading
+from postroom.consumer.stored.read_ahead import ReadAhead
+from postroom.message import Entry, State
+from postroom.relay import RelayOptions
 from postroom.store import Addressed
-from postroom.store.lane import lane_of
+from postroom.store.lane import Lane, lane_of
 from tests.consumer.conftest import OrderPlaced, _message
 from tests.support.stored_messages import ROUTE, running
 from tests.support.waiting import until
@@ -71,3 +75,34 @@ async def test_a_message_does_not_wait_for_the_backlog_of_a_key(simple, monkeypa
     started = await started_of(simple, [*(keyed(n, "ann") for n in range(2000)), last], count=100)
 
     assert 2000 in started[:100]
+
+
+async def test_a_message_that_commits_during_a_read_is_not_passed(simple, monkeypatch):
+    read, reads = simple.store.read, []
+
+    async def miss_one_lane(lanes, **limits):
+        """Like MySQL's store, if that lane was still empty when the lanes were chosen."""
+        reads.append(await read(lanes, **limits))
+        return [row for row in reads[-1] if len(reads) > 1 or row.message.id != "order-1"]
+
+    monkeypatch.setattr(simple.store, "read", miss_one_lane)
+
+    assert await started_of(simple, [keyless(number) for number in range(3)]) == [0, 1, 2]
+
+
+async def test_a_message_that_fills_its_lane_starts(simple, monkeypatch):
+    monkeypatch.setattr(reading, "_MAX_BYTES", 64_000)
+
+    assert await started_of(simple, [keyless(0, padding=20_000), keyless(1)]) == [0, 1]
+
+
+def test_a_small_result_with_little_free_memory_may_hide_a_large_message(simple):
+    parts = SimpleNamespace(options=simple.consumer(), observers=None, running=None)
+    planner = reading.ReadPlanner(parts, ReadAhead(), None, RelayOptions())
+    lanes = [Lane(ROUTE, 0, 1)]
+    read = reading.Read((), lanes, limit=64, per_lane=64, max_bytes=300_000, was_low=True)
+    small = Entry(seq=1, route=ROUTE, lane=0, state=State.READY, message=keyless(0))
+
+    planner.note_result(read, [small])
+
+    assert planner.has_backlog(lanes, read)

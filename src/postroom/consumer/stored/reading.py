@@ -75,8 +75,7 @@ class ReadPlanner:
         self._newest = 0
         self._read_up_to = [0] * LANES
         """By lane number: the seq up to which its rows were read."""
-        self._unread: set[int] = set()
-        """The lanes that may have later rows than that."""
+        self._has_found_rows = False
         self.wakes_when_low = False
         """Whether the next read waits until the handlers have taken most of the last one."""
 
@@ -150,7 +149,9 @@ class ReadPlanner:
         """Record which lanes have more rows; return the lanes of the entries."""
         counts = Counter([entry.lane for entry in entries])
         size = sum([len(entry.message.payload) for entry in entries])
-        is_at_limit = len(entries) >= read.limit or 2 * size >= read.max_bytes
+        # With little free memory, a single row may have exceeded the rest of the limit.
+        is_tight = bool(entries) and read.max_bytes < min(self._max_read_bytes, _MAX_BYTES // 2)
+        is_at_limit = len(entries) >= read.limit or 2 * size >= read.max_bytes or is_tight
         self._backlog -= {lane.number for lane in read.lanes}
         self._backlog |= {lane for lane in counts if is_at_limit or counts[lane] >= read.per_lane}
         if read.is_for_holding:
@@ -161,14 +162,13 @@ class ReadPlanner:
 
         last_seqs = {entry.lane: entry.seq for entry in entries}
         newest = max(last_seqs.values(), default=0)
-        self._newest = max(self._newest, newest)
+        before, self._newest = self._newest, max(self._newest, newest)
+        # A store may choose its lanes before it reads them, and miss a row between two others.
+        complete_to = before if len(entries) > 1 else self._newest
+        self._has_found_rows = bool(entries)
         for number in (lane.number for lane in read.lanes):
-            if number in self._backlog or is_at_limit:
-                self._read_up_to[number] = last_seqs.get(number, newest)
-                self._unread.add(number)
-            else:
-                self._read_up_to[number] = self._newest
-                self._unread.discard(number)
+            is_cut = is_at_limit or number in self._backlog
+            self._read_up_to[number] = last_seqs.get(number, newest) if is_cut else complete_to
         return [lane for lane in read.lanes if lane.number in counts]
 
     def release_keyless(self, lanes: Sequence[Lane], read: Read) -> None:
@@ -176,10 +176,14 @@ class ReadPlanner:
 
         They do not wait for a key's backlog, even if it hides an older row without a key.
         """
-        numbers = {lane.number for lane in lanes}
-        self._unread |= numbers - {lane.number for lane in read.lanes}
-        unread = (self._unread & numbers).difference(read.full_of_keys, self._blocked)
-        self._ahead.release(min([self._read_up_to[number] for number in unread], default=math.inf))
+        if not self._ahead.early:
+            return
+        read_up_to = self._read_up_to.copy()
+        for seq in self._ahead.early:  # or a lane that is full of them would wait for itself
+            number = self._ahead.rows[seq].lane.number
+            read_up_to[number] = max(read_up_to[number], seq)
+        numbers = {lane.number for lane in lanes}.difference(read.full_of_keys, self._blocked)
+        self._ahead.release(min([read_up_to[number] for number in numbers], default=math.inf))
 
     def has_backlog(self, lanes: Sequence[Lane], read: Read) -> bool:
         """Return whether the read has left some of these lanes out, or was cut short in one."""
@@ -193,7 +197,8 @@ class ReadPlanner:
         if read.is_for_holding or self._blocked:
             return True
         has_more = not self._backlog.isdisjoint([lane.number for lane in read.lanes])
-        return is_low and (has_more or not read.was_low)
+        may_release = bool(self._ahead.early and read.lanes) and self._has_found_rows
+        return is_low and (has_more or may_release or not read.was_low)
 
 
 class _SlowKeys:

@@ -322,8 +322,9 @@ class InboxWorker(RouteWorker):
             occupied = await self._lanes.occupy(self._reads.note_result(read, entries))
             entries = [entry for entry in entries if entry.lane in occupied]
             blocked = () if self._is_read_outdated else self._queue(read.lanes, entries, verdicts)
-        # Of several rows, one may be newer than the wake-up, and than a row in another lane.
-        self._reads.release_keyless(owned if len(self._ahead.early) > 1 else lanes, read)
+        # Any but the wake-up's own row may be newer than a row in a lane that was not read.
+        is_own_row = len(lanes) == len(self._ahead.early) == 1
+        self._reads.release_keyless(lanes if is_own_row else owned, read)
         self._start_tasks()
         await self._hold(read.lanes, blocked)
         has_backlog = self._reads.has_backlog(lanes, read)
