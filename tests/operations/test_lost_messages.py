@@ -84,6 +84,10 @@ class Shop:
             for _ in numbers:
                 await (await anext(received)).ack()
 
+    async def findings(self):
+        findings = (await self.operations.status()).findings
+        return [one for one in findings if one.consumer == self.billing.name]
+
     async def lost(self):
         findings = (await self.operations.status()).findings
         return [one.problem for one in findings if one.code == "messages_lost"]
@@ -458,3 +462,28 @@ async def test_a_backlog_or_force_lets_a_resume_pass(shop, force):
     result = await shop.operations.resume(CONSUMER, actor="ada", force=force)
 
     assert (result.changed, result.pause, result.warnings) == (True, None, ())
+
+
+@pytest.mark.parametrize(
+    "site", pairs("sqlite-embedded", "sqlite-rabbitmq", "sqlite-redis"), indirect=True
+)
+async def test_a_stopped_consumer_with_a_loss_is_repaired_before_its_start(tmp_path, site):
+    async with opened(tmp_path, broker=site.place.url, topic=site.place.topic) as shop:
+        await shop.handle(0)
+        await shop.send(1)
+        (backlog,) = await shop.findings()
+        await shop.handle(2)
+        await shop.lose(3, 4)
+        await shop.send(5)
+
+        (finding,) = await shop.findings()
+        report = await shop.operations.reconcile(include_in_flight=True)
+        await shop.operations.repair(report).apply(actor="ada")
+        repaired = await shop.findings()
+        await shop.handle(6)
+
+    assert (backlog.code, finding.code) == ("no_worker", "messages_lost")
+    assert "its queue lacks at least 2 sent messages" in finding.problem
+    assert finding.command[-2:] == ("--repair", "--include-in-flight")
+    assert [one.code for one in repaired] == ["no_worker"]
+    assert shop.billed == [0, 1, 2, 3, 4, 5, 6]

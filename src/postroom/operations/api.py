@@ -34,10 +34,10 @@ from postroom.operations.dead.groups import DeadGroups, DeadMessages, dead_listi
 from postroom.operations.dead.scan import MessageScan, Scope
 from postroom.operations.lists import BlockedKey, Listing, Lists
 from postroom.operations.members import AnyConsumer
+from postroom.operations.reconcile.certain_losses import require_no_loss
 from postroom.operations.reconcile.compare import compare
 from postroom.operations.reconcile.model import Reconciliation
 from postroom.operations.reconcile.repair import plan_repair
-from postroom.operations.reconcile.resuming import require_no_loss
 from postroom.operations.rehearsal import Rehearsal, Rehearser
 from postroom.operations.search import Search, SearchResult, find_messages
 from postroom.operations.selection import Selection, checked_limit, find_message
