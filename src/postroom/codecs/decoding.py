@@ -48,8 +48,8 @@ JSON = "application/json"
 TEXT_FIELDS = "application/json; values=text"
 """A JSON object made from fields that can only hold text, so that `"7"` may be an int."""
 OTHER_WAYS = (
-    "; unless the message is malformed, change the field's type, give the class a codec, or "
-    "handle it with into=bytes"
+    "; unless the message is malformed, roll back the deploy that changed the class, give a new "
+    "field a default, change the field's type, give the class a codec, or use into=bytes"
 )
 _plain_data = msgspec.json.Decoder(float_hook=str).decode
 """Keeps every digit of a number."""

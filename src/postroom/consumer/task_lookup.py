@@ -53,7 +53,10 @@ def explain_unknown(tasks: Iterable[TaskRules], message: Message) -> str:
     """Return the cause and the fix for a call that `find_task` has refused."""
     namesakes = _namesakes(tasks, message)
     if not namesakes:
-        return "import its module where the worker's application is, or after a rename set name="
+        return (
+            "import its module where the worker's application is; after a rename, also declare the "
+            "function under its former name, with name="
+        )
     name = message.type.split(":")[2]
     modules = " and ".join(sorted(task.module or "another module" for task in namesakes))
     origin = printable(message.headers.get(MODULE, "an unknown module"))

@@ -208,6 +208,9 @@ async def test_a_locked_message_stays_a_problem_while_it_is_tried_again(app, clo
     assert (await app.store.find(Query(route=ROUTE), limit=1))[0].state is State.READY
     assert "locked its inbox row" in waiting[0]
     assert (await Operations(app).status()).problems == waiting
+    clock.advance(10 * MINUTE)
+    problems = (await Operations(app).status()).problems
+    assert any("worker pid 412 on web-1 is silent: end it if it is" in one for one in problems)
 
 
 async def test_messages_that_have_just_been_freed_get_time_to_start(app, clock, monkeypatch):
@@ -563,12 +566,15 @@ async def test_a_read_only_database_is_named_in_place_of_the_missing_relay(shop)
         async with Postroom.from_url(url, broker="memory:") as viewer:
             status = await Operations(viewer).status()
             (finding,) = status.findings
+            execute(url, "set default_transaction_read_only = off", f"{alter} reset all")
+            later = await Operations(viewer).status()
     finally:
         execute(url, "set default_transaction_read_only = off", f"{alter} reset all")
 
     assert finding.code == "database_down"
     assert "read-only" in finding.problem
     assert status.health == "unhealthy"
+    assert "database_down" not in [one.code for one in later.findings]
 
 
 @on("postgresql-rabbitmq")

@@ -324,7 +324,8 @@ def _consumer_problems(
         for error in inbox.errors:
             finding = _because(ProblemCode.HANDLER_FAILING, about, "messages wait", error, route)
             retry = "retry", "--from", inbox.name, *option
-            finding = replace(finding, fix=_FIX_CAUSE, command=retry)
+            fix = _if_frozen(inbox) + _FIX_CAUSE if error in inbox.lock_errors else _FIX_CAUSE
+            finding = replace(finding, fix=fix, command=retry)
             if unhandled := inbox.unhandled_types.get(error):
                 type_name = shell.quote(unhandled)
                 discard = "discard", "--from", inbox.name, "--type", type_name, *option
@@ -340,6 +341,15 @@ def _consumer_problems(
         fix = "it resumes when that is repaired; if its own pool is exhausted, restart its workers"
         yield replace(paused, fix=fix)
     yield from hung_attempts(inbox, now, limits.max_queue_age, ("--from", inbox.name, *option))
+
+
+def _if_frozen(inbox: ConsumerStatus) -> str:
+    """Name the worker that has gone silent last, because a frozen process keeps its locks."""
+    lost = [worker for worker in inbox.workers if worker.state == "lost"]
+    if not lost:
+        return ""
+    worker = max(lost, key=lambda worker: worker.seen_at)
+    return f"worker pid {worker.pid} on {worker.host} is silent: end it if it is frozen, or else "
 
 
 def _if_moved(

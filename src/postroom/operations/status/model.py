@@ -49,6 +49,8 @@ class RouteStatus:
     """The first few keys that dead letters block, oldest first."""
     operator_pause: Pause | None = None
     """Set from `postroom pause` until `resume`."""
+    lock_errors: Sequence[str] = ()
+    """Those of `errors` that stand for a locked inbox row."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -87,6 +89,8 @@ class ConsumerStatus:
     """Its processes, including those that have recently stopped or were lost."""
     started: int = 0
     """How many of its ready messages are among `attempts`."""
+    lock_errors: Sequence[str] = ()
+    """Those of `errors` that stand for a locked inbox row."""
     unhandled_types: Mapping[str, str] = field(default_factory=dict)
     """By those of `errors` that stand for a missing handler: its message type."""
 

@@ -62,7 +62,7 @@ from postroom.operations.status.gaps import (
     gap_notices,
     unchecked_notices,
 )
-from postroom.operations.status.losses import loss_findings, loss_notices
+from postroom.operations.status.losses import loss_findings, loss_notices, with_hidden_losses
 from postroom.operations.status.model import (
     BrokerStatus,
     ConsumerStatus,
@@ -257,6 +257,7 @@ class StatusReader:
         status = replace(status, gaps=find_gaps(status, sources, own_logs, all_logs))
         own = (*gap_findings(status, sources), *health.find_problems(status, sources, self._limits))
         own = health.blaming_read_only(own, status) if status.is_read_only else own
+        own = tuple(await with_hidden_losses(own, status, sources))
         stalls = await self._stalls.find(status, sources)
         # The command line finds the application's consumers by their names.
         paths = {consumer.name: consumer.name for consumer in self.host.consumers} | {**self.paths}
@@ -633,6 +634,7 @@ async def _route_status(
         parked=await _parked(store, route) if counts[State.DEAD] and blocked_keys else (),
         errors=tuple(sorted({first_line(row.error) for row in rows if row.error})[:_MAX_ERRORS]),
         operator_pause=pauses.get(route),
+        lock_errors=tuple({first_line(row.error) for row in rows if row.wait_reason == "locked"}),
     )
 
 

@@ -88,7 +88,7 @@ class Pool:
                     for connection in self._idle:
                         await connection.close()
         finally:
-            self._discard_connections()
+            self.discard_connections()
 
     def require_open(self) -> Slots:
         """Raise StoreError unless the pool is open."""
@@ -112,7 +112,7 @@ class Pool:
             # An open connection at least shows a failover behind a proxy.
             identity = await self.run(Mode.WRITE, _identity, checked=False)
             if self._current.update(identity):
-                self._discard_connections()
+                self.discard_connections()
 
     async def _connect(self) -> Connection:
         """Open a connection; if it reaches a new primary, close those to the old one."""
@@ -124,7 +124,7 @@ class Pool:
                 connection.abort()
                 raise
         if self._current.update(identity):
-            self._discard_connections()
+            self.discard_connections()
         return connection
 
     async def _identify(self, connection: Connection) -> str | None:
@@ -172,7 +172,7 @@ class Pool:
                 timed_out = isinstance(error, TimeoutError)
                 cause = Cause.OTHER if timed_out else self._server.cause(error)
                 if timed_out or cause is Cause.LOST:
-                    self._discard_connections()
+                    self.discard_connections()
                 if cause is Cause.SCHEMA and checked:
                     self._checked = False
                     await self._retrying(Mode.READ, self._check, slow=False, checked=False)
@@ -253,7 +253,8 @@ class Pool:
                 "connections; if the server is healthy, raise `connections` in the URL"
             ) from None
 
-    def _discard_connections(self) -> None:
+    def discard_connections(self) -> None:
+        """Close the idle connections."""
         idle, self._idle = self._idle, []
         for connection in idle:
             connection.abort()

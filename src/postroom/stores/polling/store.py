@@ -111,7 +111,10 @@ class PollingStore(ServerStore):
 
     async def is_read_only(self) -> bool:
         """Return whether the server or the database refuses writes."""
-        return await self._pool.run(None, lambda tx: tx.connection.is_read_only())
+        is_read_only = await self._pool.run(None, lambda tx: tx.connection.is_read_only())
+        if is_read_only:  # a session keeps the server's default from its start
+            self._pool.discard_connections()
+        return is_read_only
 
     def _configure(self, url: str, timeouts: Timeouts, password: Password | None) -> Server:
         """Set up what only this database has, and return its server; opens nothing."""

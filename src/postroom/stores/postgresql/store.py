@@ -272,7 +272,10 @@ class PostgresqlStore(ServerStore):
 
     async def is_read_only(self) -> bool:
         """Return whether the server or the database refuses every role's writes."""
-        return bool(await self._database.read(methodcaller("value", "is-read-only")))
+        is_read_only = bool(await self._database.read(methodcaller("value", "is-read-only")))
+        if is_read_only:  # a session keeps the database's default from its start
+            self._database.require_open().expire()
+        return is_read_only
 
     # External routes
 
