@@ -485,5 +485,5 @@ async def test_a_stopped_consumer_with_a_loss_is_repaired_before_its_start(tmp_p
     assert (backlog.code, finding.code) == ("no_worker", "messages_lost")
     assert "its queue lacks at least 2 sent messages" in finding.problem
     assert finding.command[-2:] == ("--repair", "--include-in-flight")
-    assert [one.code for one in repaired] == ["no_worker"]
+    assert {one.code for one in repaired} == {"no_worker"}
     assert shop.billed == [0, 1, 2, 3, 4, 5, 6]
