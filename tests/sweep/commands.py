@@ -129,7 +129,17 @@ class Operator:
     async def _resume(self, consumer=None, route=None):
         async with self._command() as operations:
             self._tenant.end_pauses(consumer, None)
+            await self._resume_despite_loss(operations, consumer, route)
+
+    async def _resume_despite_loss(self, operations, consumer, route=None):
+        """Only a consumer that may have lost messages may be refused; a later repair finds them."""
+        try:
             await operations.resume(consumer, route=route, actor=_ACTOR)
+        except InvalidOperation as error:
+            may_have_lost = any(name == consumer for name, _ in self._tenant.journal.purged)
+            if not (may_have_lost and "has lost at least" in str(error)):
+                raise
+            await operations.resume(consumer, actor=_ACTOR, force=True)
 
     async def cancel(self, consumer, *, waiting=False, seconds=0):
         """Cancel the attempts that have been running for a while, or the last stored message."""
@@ -395,7 +405,7 @@ class Operator:
                 missing = self._tenant.pairs((row.id for row in report.messages()), consumer)
                 await self._repair(report, missing)
             if pause.actor == "on_failover":
-                await operations.resume(consumer, actor=_ACTOR)
+                await self._resume_despite_loss(operations, consumer)
 
     async def reports(self):
         """Return what `status` says of each consumer's messages without an effect."""
