@@ -76,7 +76,7 @@ from postroom.operations.status.queue_ages import QueueAges
 from postroom.operations.status.readings import SharedReading
 from postroom.operations.status.schedules import read_runs, read_schedules
 from postroom.operations.status.skips import skip_notices
-from postroom.operations.status.stalls import Stalls, without_explained
+from postroom.operations.status.stalls import Stalls, with_stalls
 from postroom.outboxes.discovery import reason_of
 from postroom.outboxes.member import Member, unnamed_member
 from postroom.policies.route import DEFAULT_BROKER
@@ -263,7 +263,7 @@ class StatusReader:
         paths = {consumer.name: consumer.name for consumer in self.host.consumers} | {**self.paths}
         findings = tuple(
             finding.with_path(paths).with_next_step()
-            for finding in (*stalls, *without_explained(own, stalls), *shared)
+            for finding in (*with_stalls(own, stalls), *shared)
         )
         warnings = (
             *status.warnings,

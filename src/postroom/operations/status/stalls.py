@@ -151,10 +151,14 @@ def _unlimited_starts(inbox: ConsumerStatus, now: datetime) -> list[datetime]:
     return [one.active_at for one in inbox.attempts if not is_within_own_limit(one, now)]
 
 
-def without_explained(
+def with_stalls(
     findings: Sequence[StatusFinding], stalls: Sequence[StatusFinding]
 ) -> Iterator[StatusFinding]:
-    """Leave out the slow handlers that a stall explains; their own advice would not help."""
+    """Yield both, but a slow handler once: as a shared stall, or else as its own finding."""
+    slow = {
+        (one.consumer, one.message_id) for one in findings if one.code is ProblemCode.HANDLER_SLOW
+    }
+    yield from (stall for stall in stalls if (stall.consumer, stall.message_id) not in slow)
     explained = {stall.consumer for stall in stalls if isinstance(stall, _SharedStall)}
     for finding in findings:
         if finding.code is not ProblemCode.HANDLER_SLOW or finding.consumer not in explained:
