@@ -459,8 +459,8 @@ BUGS = {
     ),
     "stored-key-runs-twice-at-once": Bug(
         "consumer/stored/read_ahead.py",
-        "    if key not in self.running:\n                    self._make_ready",
-        "    if True:\n                    self._make_ready",
+        "    if key in self.running:\n                    continue",
+        "    if False:\n                    continue",
         "stuck",
         seed=6,
     ),
