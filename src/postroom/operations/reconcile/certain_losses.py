@@ -14,6 +14,7 @@ from postroom.operations.notices import counted
 from postroom.operations.reconcile.compare import compare
 from postroom.operations.selection import Selection
 from postroom.operations.sources import Sources
+from postroom.store import inbox_route, pauses_by_route
 
 
 async def certain_losses(sources: Sources, name: str) -> int:
@@ -27,6 +28,9 @@ async def certain_losses(sources: Sources, name: str) -> int:
     check = await ledger.check()
     if check is None or check.checked_until is None:
         return 0
+    pause = (await pauses_by_route(ledger.inbox)).get(inbox_route(name))
+    if pause is not None and pause.is_for_move:
+        return 0  # another consumer may have them, and a repair would repeat their effects
     lost = sum([len(await ledger.unaccounted(page, lost=True)) async for page in ledger.lost()])
     since = nearest_moment(check.checked_until)
     until = await outbox.now() - broker.features.count_lag
