@@ -82,7 +82,7 @@ class Heartbeat:
         # On SQLite, a heartbeat that waits for a handler's lock must give way to one that lists it.
         self._timeout = _TIMEOUT if parts.database.locks.has_row_locks else _SHORT_TIMEOUT
         # Differs between consumers, or their heartbeats would need several connections at once.
-        self._idle_interval = _IDLE - crc32(parts.name.encode()) % 16 / 2
+        self._idle_interval = _IDLE * (1 - crc32(parts.name.encode()) % 16 / 60)
         self._started = time.monotonic()
         self._due_at = self._cleanup_at = 0.0
         self._last: object = None
