@@ -30,8 +30,8 @@ async def assert_legible(page):
 
 
 @asynccontextmanager
-async def browsing(shop, width=1280):
-    """Serve the console, and yield a page that is signed in; the page must log no errors."""
+async def browsing(shop, width=1280, refusals=0):
+    """Serve the console, and yield a signed-in page, which may log only so many refused changes."""
     chromium = shutil.which("chromium") or shutil.which("chromium-browser") or missing("Chromium")
     login, stop = TokenLogin(User("alice", role="operator")), asyncio.Event()
     console = Console(shop.postroom, *shop.consumers, authorize=login.authorize)
@@ -58,5 +58,5 @@ async def browsing(shop, width=1280):
         finally:
             stop.set()
             await serving
-    assert not errors
+    assert ["status of 400" in str(error) for error in errors] == [True] * refusals, errors
     assert all(one.startswith(url) for one in requests)

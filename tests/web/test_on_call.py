@@ -309,7 +309,7 @@ async def test_dead_letters_a_pause_and_a_loss_in_a_backlog_on_servers(store, br
     with database(store.url) as url, rabbitmq.sandbox(broker.url) as sandbox:
         async with (
             opened(url, f"{sandbox.url}?declare=true") as billing,
-            browsing(billing) as page,
+            browsing(billing, refusals=1) as page,
         ):
             await billing.handle(0)
             async with billing.running():
@@ -337,6 +337,8 @@ async def test_dead_letters_a_pause_and_a_loss_in_a_backlog_on_servers(store, br
                 await page.goto("")
                 await click(page, "Resume billing")
                 await click(page, "Resume", "button")
+                await shows(page, "has lost at least 1 message")
+                await Operations(billing.postroom).resume("billing", actor="ada", force=True)
                 await until(lambda: {10, 11, 13, 14} <= set(billing.billed))
                 await page.goto("")
                 await finding(page, "1 sent message never reached it").get_by_role("link").click()
