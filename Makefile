@@ -40,6 +40,8 @@ CRASH_WORKERS ?= $(WORKERS)
 SERVERS  = $(BIN)/python tests/support/servers.py
 PYTEST   = $(SERVERS) $(BIN)/pytest
 PARALLEL = -n $(WORKERS) --dist worksteal
+# A test that freezes while it holds the GIL gets no signal, and would keep the whole run waiting.
+FROZEN   = -o faulthandler_timeout=600 -o faulthandler_exit_on_timeout=true
 
 # `make core` records what it passes, and `make rest` runs all else, so no test is in neither.
 CORE_TESTS = $$(grep '^tests/' tests/core.txt)
@@ -114,7 +116,7 @@ collect: $(DEV)
 
 core: $(DEV) core-servers ## Run the tests that tests/core.txt lists
 	@rm -rf $(PASSED)
-	@POSTROOM_TEST_CORE=true $(PYTEST) $(PARALLEL) --progress=$(PASSED)/core \
+	@POSTROOM_TEST_CORE=true $(PYTEST) $(PARALLEL) $(FROZEN) --progress=$(PASSED)/core \
 	  -m "not soak and not other_server" $(CORE_TESTS)
 
 # In one process, because it runs beside `unit`, and each worker would compile and collect the tests.
@@ -123,7 +125,7 @@ newest: ## Run the core's and the contracts' tests that need no server on the ne
 	  $(CORE_TESTS) tests/operations/contracts
 
 unit: $(DEV) servers $(BUILT) $(PARSER) ## Run the tests of `make check` that kill no processes
-	$(PYTEST) $(PARALLEL) $(SKIP_CORE) -m "not soak and not crash"
+	$(PYTEST) $(PARALLEL) $(FROZEN) $(SKIP_CORE) -m "not soak and not crash"
 
 # Each worker collects every file that it is given, so `crash` names only those with its marker.
 crash: $(DEV) servers $(BUILT) ## Run the tests of `make check` that kill processes at exact points

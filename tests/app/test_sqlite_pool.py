@@ -93,7 +93,9 @@ async def test_an_async_engine_reuses_its_connection_too(path):
     ("change", "query", "expected"),
     [
         ("create temp table item (n)", "select count(*) from item", 3),
+        ("create table temp.item (n)", "select count(*) from item", 3),
         ("pragma query_only = on", "pragma query_only", 0),
+        ("pragma query_only(1)", "pragma query_only", 0),
         (
             "attach ':memory:' as other",
             "select count(*) from pragma_database_list where seq > 1",

@@ -5,15 +5,15 @@ import sqlite3
 import threading
 import time
 import weakref
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass
-from functools import partial
 from os import PathLike
-from typing import Any, Literal
+from typing import Any, Literal, Self
 
 from postroom.connections.await_check import is_in_handler
 from postroom.connections.detect import trusted, unwrapped
+from postroom.connections.handlers.session_state import may_change_session
 from postroom.connections.protocols import SqliteConnection
 from postroom.errors import NoTransaction
 from postroom.process.forks import FileId, Forkable, InheritedTransaction, check, file_id_of
@@ -151,14 +151,53 @@ class WriterQueue:
             release()
 
 
-class _Connection(sqlite3.Connection):
+class WatchedConnection(sqlite3.Connection):
+    """Notices statements that change the session, such as a pragma or a temporary table.
+
+    It reads their text. An authorizer would need the GIL while SQLite holds the connection's mutex,
+    which freezes the process when a second thread interrupts a handler on that connection.
+    """
+
+    has_changed = False
+
+    def note(self, sql: str) -> None:
+        """Set `has_changed` if the statement may leave state behind."""
+        if may_change_session(sql):
+            self.has_changed = True
+
+    def cursor(self, factory: Any = None) -> Any:
+        """Return a watched cursor; a caller's own class may run anything."""
+        if factory is not None:
+            self.has_changed = True
+        return super().cursor(factory or _WatchedCursor)
+
+    def execute(self, sql: str, parameters: Any = (), /) -> sqlite3.Cursor:
+        """Run the statement on a watched cursor."""
+        return super().cursor(_WatchedCursor).execute(sql, parameters)
+
+    def executescript(self, script: str, /) -> sqlite3.Cursor:
+        """Run the statements on a watched cursor."""
+        return super().cursor(_WatchedCursor).executescript(script)
+
+
+class _WatchedCursor(sqlite3.Cursor):
+    connection: WatchedConnection
+
+    def execute(self, sql: str, parameters: Any = (), /) -> Self:
+        self.connection.note(sql)
+        return super().execute(sql, parameters)
+
+    def executescript(self, script: str, /) -> sqlite3.Cursor:
+        self.connection.note(script)
+        return super().executescript(script)
+
+
+class _Connection(WatchedConnection):
     """Lets a consumer replace `commit` and `rollback`, also for `with connection:`."""
 
-    def __init__(self, *arguments: Any, **options: Any) -> None:
-        super().__init__(*arguments, **options)
-        self.changes: list[int] = []
-        """Not empty once a handler has changed a pragma, or made something temporary."""
-        self.set_authorizer(partial(_note_change, self.changes))
+    def note(self, sql: str) -> None:
+        if is_in_handler():
+            super().note(sql)
 
     def __exit__(self, kind: type[BaseException] | None, *_: object) -> Literal[False]:
         if kind is None:
@@ -166,19 +205,6 @@ class _Connection(sqlite3.Connection):
         else:
             self.rollback()
         return False
-
-
-def changes_session(action: int, details: Sequence[str | None]) -> bool:
-    """Return whether the arguments of an authorizer show a change that outlasts the transaction."""
-    is_setting = action == sqlite3.SQLITE_PRAGMA and details[1] is not None
-    return is_setting or action == sqlite3.SQLITE_ATTACH or details[2] == "temp"
-
-
-def _note_change(changes: list[int], action: int, *details: str | None) -> int:
-    """SQLite calls this only when it compiles a statement."""
-    if changes_session(action, details) and is_in_handler():
-        changes.append(action)
-    return sqlite3.SQLITE_OK
 
 
 class SqliteTransactions(Forkable):
@@ -224,7 +250,7 @@ class SqliteTransactions(Forkable):
                 healthy = pooled.ours and _rolled_back(connection) and not failed
                 raise
         finally:
-            if healthy and not (getattr(connection, "changes", None) and pooled.has_file()):
+            if healthy and not (getattr(connection, "has_changed", False) and pooled.has_file()):
                 self._idle.append(pooled)
             else:
                 pooled.close()

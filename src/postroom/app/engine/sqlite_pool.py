@@ -7,7 +7,6 @@ keeps the WAL in use and must not cross a fork, so none stays open at other time
 import sqlite3
 from collections.abc import Iterator
 from contextlib import contextmanager
-from functools import partial
 from typing import Any
 from weakref import WeakSet
 
@@ -15,13 +14,13 @@ from sqlalchemy import Engine, event
 from sqlalchemy.exc import DisconnectionError
 from sqlalchemy.pool import ConnectionPoolEntry
 
-from postroom.connections.sqlite import changes_session
+from postroom.connections.sqlite import WatchedConnection
 from postroom.process.forks import Forkable, file_id_of, notice_fork
 
 _CONNECTION = "postroom_connection"
 
 
-class ReusableConnection(sqlite3.Connection):
+class ReusableConnection(WatchedConnection):
     """Knows what would make it differ from a new connection."""
 
     def __init__(self, database: str, *arguments: Any, **options: Any) -> None:
@@ -29,19 +28,12 @@ class ReusableConnection(sqlite3.Connection):
         self.path = database
         self.file_id = file_id_of(database)
         self.cursors = WeakSet[sqlite3.Cursor]()
-        self.changes: list[int] = []
 
-    def cursor(self, *arguments: Any, **options: Any) -> Any:
+    def cursor(self, factory: Any = None) -> Any:
         """Remember the cursor, whose unread rows would keep an old snapshot open."""
-        cursor = super().cursor(*arguments, **options)
+        cursor = super().cursor(factory)
         self.cursors.add(cursor)
         return cursor
-
-
-def _note_change(changes: list[int], action: int, *details: str | None) -> int:
-    if changes_session(action, details):
-        changes.append(action)
-    return sqlite3.SQLITE_OK
 
 
 class SqliteReuse(Forkable):
@@ -77,10 +69,10 @@ class SqliteReuse(Forkable):
     def _check_out(self, _connection: object, entry: ConnectionPoolEntry, _proxy: object) -> None:
         notice_fork()
         connection: Any = entry.info.get(_CONNECTION)
-        if connection is None:  # only now, because the application's connect hooks may set pragmas
+        if connection is None:
             driver: Any = entry.driver_connection
             connection = entry.info[_CONNECTION] = getattr(driver, "_conn", driver)  # of aiosqlite
-            connection.set_authorizer(partial(_note_change, connection.changes))
+            connection.has_changed = False  # the pragmas of the application's connect hooks stay
         elif not self._idle.pop(connection, False):
             raise DisconnectionError("the connection was closed")
         elif connection.file_id != file_id_of(connection.path):
@@ -88,7 +80,7 @@ class SqliteReuse(Forkable):
 
     def _check_in(self, usable: object, entry: ConnectionPoolEntry) -> None:
         connection = usable and entry.info.get(_CONNECTION)
-        if self._blocks and connection and connection.file_id and not connection.changes:
+        if self._blocks and connection and connection.file_id and not connection.has_changed:
             for cursor in tuple(connection.cursors):
                 cursor.close()
             self._idle[connection] = True

@@ -26,7 +26,7 @@ _START = r"(?:^|;)(?:\s|--[^\n]*+|/\*.*?\*/)*+"
 _COMMAND = re.compile(
     _START + r"(?:set\s+(?!(?:local|transaction|constraints|statement)\b)"
     r"|(?:reset|discard|use|attach|listen|prepare|load|call|do|exec|execute|lock\s+tables)\b"
-    r"|pragma\s[^;]*=|declare\s[^;]*\bwith\s+hold\b"
+    r"|pragma\s[^;]*[=(]|create\s[^;(]*\btemp\W?\.|declare\s[^;]*\bwith\s+hold\b"
     r"|create\s+(?:or\s+replace\s+|global\s+|local\s+)?(?:temp\b|temporary\b|table\s+#)"
     r"(?![^;]*\bon\s+commit\s+drop\b))",
     re.DOTALL,
