@@ -277,3 +277,38 @@ async def test_frequent_commits_without_puts_cause_few_reads(tmp_path):
         await until(lambda: len(pauses) > 20)
 
     assert pauses[20] - pauses[0] > 0.05
+
+
+async def test_a_change_amid_frequent_commits_is_found_by_one_late_read(tmp_path):
+    store = open_store(url := f"sqlite:///{tmp_path}/shop.db")
+    engine = sa.create_engine(url)
+    async with AsyncExitStack() as stack:
+        await store.open()
+        stack.push_async_callback(store.close)
+        stack.callback(engine.dispose)
+        await store.migrate()
+        process, commits = Process(store, engine, stack), []
+        await process.start(**NO_POLLS)
+        await process.send("a")
+        await until(lambda: asyncio.to_thread(make_sent_rows_ready, engine))
+        await until(lambda: len(process.sent) == 2)
+
+        async def commit_at_once(_timeout):
+            commits.append(process.reads["b"])
+
+        store.wait = commit_at_once
+        with engine.begin() as connection:
+            connection.exec_driver_sql("create table other (n)")
+        await until(lambda: len(commits) > 40)
+        await until(lambda: asyncio.to_thread(make_sent_rows_ready, engine))
+        await until(lambda: len(process.sent) == 3)
+
+    assert commits[40] - commits[0] < 25
+
+
+def make_sent_rows_ready(engine):
+    with engine.begin() as connection:
+        replay = (
+            "update postroom_outbox set state = 'ready', settled_at = null where state = 'sent'"
+        )
+        return connection.exec_driver_sql(replay).rowcount

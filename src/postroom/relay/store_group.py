@@ -33,6 +33,8 @@ Guard = Callable[[Callable[[], Awaitable[bool]]], Awaitable[bool | None]]
 _FREQUENT = 0.01
 _LONGEST_PAUSE = 0.04
 """Seconds by which a put may be noticed later, while commits without puts follow that closely."""
+_LATE_WAKE = 0.25
+"""The same for any other change, such as a replay, which only a read of all lanes finds."""
 
 
 @dataclass(slots=True, eq=False)
@@ -62,6 +64,7 @@ class StoreGroup:
         self._poll_shortening = 0.0
         self._unexplained_at = -math.inf
         self._pause = 0.0
+        self._late_wake: asyncio.TimerHandle | None = None
 
     def renew_with(self, leases: LaneLeases, interval: timedelta) -> None:
         """Bring the renewals of the next interval forward; the store commits them together."""
@@ -147,19 +150,22 @@ class StoreGroup:
                 worker.wakeup.set_for(ready_lanes)
                 self._note_woken([worker])
         is_unexplained = result is WaitResult.COMMIT and not rows
-        if self._is_watched or not is_complete or is_unexplained:
+        if self._is_watched or not is_complete:
             self._wake_all()
         if is_unexplained:
-            await self._pause_if_frequent()
+            await self._wake_unless_frequent()
 
-    async def _pause_if_frequent(self) -> None:
+    async def _wake_unless_frequent(self) -> None:
         """SQLite reports every commit, and reading after each one would slow the handlers."""
         loop = asyncio.get_running_loop()
         if loop.time() - self._unexplained_at < _FREQUENT:
+            if self._late_wake is None or self._late_wake.when() <= loop.time():
+                self._late_wake = loop.call_later(_LATE_WAKE, self._wake_all)
             self._pause = min(self._pause + _FREQUENT / 4, _LONGEST_PAUSE)
             await asyncio.sleep(self._pause)
         else:
             self._pause = 0
+            self._wake_all()
         self._unexplained_at = loop.time()
 
     async def _poll_if_due(self) -> None:
