@@ -72,6 +72,24 @@ async def test_autocommit_off_counts_as_a_transaction(client):
     assert (before, messages(place)) == ([], [kept.id])
 
 
+async def test_shared_and_differing_values_of_one_put_are_stored(client):
+    name, place = client
+    options = {"stmt_cache_size": 8} if name == "asyncmy" else {}  # prepares on the server
+    values = [(None, b"", "a"), ("k'\\", b"\xff'\\", "a"), ("ключ", b"", "é")]
+    for puts in (values, values[:1], values[1:2] * 2):
+        async with mysql_shop(name, place, place.store, autocommit=False, **options) as shop:
+            await shop.put(*(Message(key=key, payload=body, type=kind) for key, body, kind in puts))
+            await shop.commit()
+
+    stored = place.query("select `key`, payload, type from postroom_outbox order by seq")
+    assert stored == [
+        *values,
+        values[0],
+        values[1],
+        values[1],
+    ]
+
+
 async def test_a_put_is_one_statement(client):
     name, place = client
     count = Statement("", [{}], steps=_questions)

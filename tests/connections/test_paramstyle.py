@@ -26,6 +26,10 @@ def test_styles(style: str, sql: str, names: tuple[str, ...]) -> None:
     assert translate(SQL, style) == (sql, names)
 
 
+def test_a_name_can_complete_a_hex_literal() -> None:
+    assert translate("select x:a", "pyformat")[0] == "select x%(a)s"
+
+
 @pytest.mark.parametrize(
     "kept",
     [
@@ -39,6 +43,7 @@ def test_styles(style: str, sql: str, names: tuple[str, ...]) -> None:
         "x[1:2]",
         "array[b:c]",
         "12:30",
+        "array[max:c]",
     ],
 )
 def test_what_is_no_name_stays(kept: str) -> None:

@@ -10,7 +10,7 @@ from typing import Any
 
 from postroom.connections.at_once import AtOnce, at_once
 from postroom.connections.failures.outages import FAILED, FailedTransaction
-from postroom.connections.paramstyle import positional, translate
+from postroom.connections.paramstyle import execute_arguments, translate
 from postroom.connections.steps import Execute, Result, SavepointSql, Steps
 from postroom.errors import NoTransaction
 from postroom.store.statement import Row, Statement
@@ -67,7 +67,7 @@ async def execute(connection: Any, sql: str, values: Row) -> Result:
     if hasattr(connection, "autocommit_state"):
         cursor, arguments = connection.cursor(as_dict=False), _for_pymssql(sql, values)
     else:
-        cursor, arguments = connection.cursor(), positional(sql, values, "qmark")
+        cursor, arguments = connection.cursor(), execute_arguments(sql, values, "qmark")
     with closing(cursor):  # pyodbc's own `with` commits
         cursor.execute(*arguments)
         affected, rows, more = cursor.rowcount, None, True

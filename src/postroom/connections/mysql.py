@@ -19,7 +19,7 @@ from typing import Any
 from postroom.connections.at_once import at_once
 from postroom.connections.failures import mysql_errors
 from postroom.connections.failures.outages import ROLLED_BACK, FailedTransaction, mysql_number
-from postroom.connections.paramstyle import positional
+from postroom.connections.paramstyle import execute_arguments
 from postroom.connections.sqlite import CLOSED
 from postroom.connections.steps import Execute, Result, SavepointSql, Steps
 from postroom.errors import NoTransaction, PutRefused
@@ -156,14 +156,14 @@ async def no_warnings() -> None:
 
 async def _execute(connection: Any, sql: str, values: Row) -> Result:
     with connection.cursor(_plain_cursor(connection)) as cursor:
-        cursor.execute(*positional(sql, values, "format"))
+        cursor.execute(*execute_arguments(sql, values, "pyformat"))
         return Result(cursor.rowcount, cursor.fetchall() if cursor.description else ())
 
 
 async def _execute_async(connection: Any, sql: str, values: Row) -> Result:
     with without_warnings(connection):
         async with connection.cursor(_plain_cursor(connection)) as cursor:
-            await cursor.execute(*positional(sql, values, "format"))
+            await cursor.execute(*execute_arguments(sql, values, "pyformat"))
             return Result(cursor.rowcount, await cursor.fetchall() if cursor.description else ())
 
 

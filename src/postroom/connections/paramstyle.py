@@ -9,6 +9,7 @@ from typing import Any
 from postroom.store.statement import Row, Statement
 
 # Text that must not change is matched first: string literals, quoted names, comments, casts.
+# `x:name` becomes a hex literal of MySQL.
 _TOKENS = re.compile(
     r"""
     (?P<kept>
@@ -16,7 +17,7 @@ _TOKENS = re.compile(
       | --[^\n]* | /\*.*?\*/
       | ::
     )
-  | (?<!\w):(?P<name>[A-Za-z_]\w*)
+  | (?: (?<!\w) | (?<=\bx) ) :(?P<name>[A-Za-z_]\w*)
   | (?P<percent>%)
     """,
     re.VERBOSE | re.DOTALL,
@@ -34,10 +35,12 @@ def bind(statement: Statement, style: str) -> tuple[str, Sequence[Any]]:
     return sql, list(map(values, statement.rows))
 
 
-def positional(sql: str, values: Row, style: str) -> tuple[Any, ...]:
+def execute_arguments(sql: str, values: Row, style: str) -> tuple[Any, ...]:
     """Return the arguments of `cursor.execute`; without values, only the unchanged SQL."""
     if not values:
         return (sql,)
+    if style == "pyformat":
+        return translate(sql, style)[0], dict(values)
     sql, ordered = _placed(sql, style)
     return sql, ordered(values)
 

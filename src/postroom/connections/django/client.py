@@ -26,7 +26,7 @@ from postroom.connections.failures import mysql_errors
 from postroom.connections.failures.outages import ROLLED_BACK, FailedTransaction, wrong_server
 from postroom.connections.failures.redaction import redact_error
 from postroom.connections.handlers.call_scope import with_call_scope
-from postroom.connections.paramstyle import bind, positional
+from postroom.connections.paramstyle import bind, execute_arguments
 from postroom.connections.sqlite import CLOSED, WriterQueue, releasing
 from postroom.connections.steps import Result, Steps
 from postroom.errors import NoTransaction, PutRefused, SettingsError, StoreUnavailable
@@ -94,7 +94,7 @@ def _unlogged_cursor(connection: Any) -> Any:
 
 async def _execute(open_cursor: Callable[[], Any], sql: str, values: Row) -> Result:
     with open_cursor() as cursor:
-        cursor.execute(*positional(sql, values, "format"))
+        cursor.execute(*execute_arguments(sql, values, "pyformat"))
         if not cursor.description:
             return Result(cursor.rowcount)
         rows = cursor.fetchall()

@@ -13,7 +13,7 @@ from postroom.connections import mssql, mysql
 from postroom.connections.at_once import at_once
 from postroom.connections.detect import unwrapped
 from postroom.connections.failures.outages import ROLLED_BACK, FailedTransaction, rolled_back
-from postroom.connections.paramstyle import positional
+from postroom.connections.paramstyle import execute_arguments
 from postroom.connections.sqlalchemy.sessions import INTERNAL
 from postroom.connections.steps import Result, Steps
 from postroom.errors import PutRefused
@@ -91,7 +91,7 @@ def _driver(connection: Connection) -> Any:
 
 
 async def _execute_mysql(connection: Connection, sql: str, values: Row) -> Result:
-    sql, parameters = positional(sql, values, "format") if values else (sql, None)
+    sql, parameters = execute_arguments(sql, values, "pyformat") if values else (sql, None)
     options = {**_OPTIONS, "no_parameters": not values}
     with mysql.without_warnings(_driver(connection)):
         result = connection.exec_driver_sql(sql, parameters, execution_options=options)

@@ -58,8 +58,9 @@ insert into postroom_outbox
 values;
 
 -- name: insert-plain-row
-(unhex(:id), unhex(:route), :lane, :version, :expires_at, unhex(:key), unhex(:type),
- unhex(:topic), unhex(:content_type), unhex(:headers), unhex(:payload));
+-- Each client quotes its values into the text, which gives x'..': twice as fast as unhex('..').
+(x:id, x:route, :lane, :version, :expires_at, unhex(:key), x:type, x:topic, x:content_type,
+ x:headers, x:payload);
 
 -- name: insert-plain
 {insert-plain-into} {insert-plain-row};

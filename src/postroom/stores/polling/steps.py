@@ -78,17 +78,19 @@ async def insert(rows: Sequence[Values], caller: Caller) -> int:
     sql = caller.sql
     if any(is_derived(text_of(row["id"])) for row in rows):
         return sum([await _insert_one(caller, row) for row in rows])
-    name = "insert"
-    if "insert-plain" in sql and caller.now is None and all(r["deliver_at"] is None for r in rows):
-        name = "insert-plain"
-        rows = [{column: row[column] for column in _PLAIN_COLUMNS} for row in rows]
+    may_be_plain = "insert-plain" in sql and caller.now is None
+    is_plain = may_be_plain and all(row["deliver_at"] is None for row in rows)
+    name = "insert-plain" if is_plain else "insert"
     count = 0
     for chunk in _chunks(rows, caller.rows_per_insert):
+        first = {column: chunk[0][column] for column in _PLAIN_COLUMNS} if is_plain else chunk[0]
         if len(chunk) == 1:
-            count += await caller.change(sql[name], chunk[0])
+            count += await caller.change(sql[name], first)
         else:
-            tuples, values = repeated(sql[f"{name}-row"], ", ", chunk)
-            count += await caller.change(f"{sql[f'{name}-into']} {tuples}", values)
+            # The client then encodes a value that all rows share only once.
+            varying = [each for each in first if len({row[each] for row in chunk}) > 1]
+            tuples, values = repeated(sql[f"{name}-row"], ", ", chunk, varying)
+            count += await caller.change(f"{sql[f'{name}-into']} {tuples}", {**first, **values})
     return count
 
 

@@ -3,7 +3,7 @@
 import asyncio
 import re
 from collections import defaultdict
-from collections.abc import Mapping, Sequence
+from collections.abc import Collection, Mapping, Sequence
 from dataclasses import dataclass
 from functools import lru_cache
 from typing import Any
@@ -13,7 +13,7 @@ from postroom.stores.rows import text_of, text_or_bytes
 
 _BINARY = {"payload", "message_key"}
 """The columns whose bytes are not text."""
-_PARAMETER = re.compile(r"(?<![\w:]):([a-z_]+)\b")
+_PARAMETER = re.compile(r"(?:(?<![\w:])|(?<=\bx)):([a-z_]+)\b")
 
 
 @dataclass(frozen=True, slots=True)
@@ -108,11 +108,12 @@ class Transaction:
 
 
 def repeated(
-    sql: str, separator: str, parts: Sequence[Mapping[str, Any]]
+    sql: str, separator: str, parts: Sequence[Mapping[str, Any]], names: Collection[str] = ()
 ) -> tuple[str, dict[str, Any]]:
-    """Return the SQL once for each part, and the parts' values under numbered names."""
-    values = {f"{name}_{n}": value for n, part in enumerate(parts) for name, value in part.items()}
-    return _numbered(sql, separator, frozenset(parts[0]), len(parts)), values
+    """Return the SQL once for each part, and the parts' values, or only these, with numbers."""
+    names = names or parts[0]
+    values = {f"{name}_{n}": part[name] for n, part in enumerate(parts) for name in names}
+    return _numbered(sql, separator, frozenset(names), len(parts)), values
 
 
 @lru_cache(maxsize=256)
