@@ -24,11 +24,16 @@ from postroom._internal.redact import redacted
 
 def check_fields(declared: Any, error: type[Exception] = ValueError) -> None:
     """Raise `error` for the first field of a dataclass that does not match its type hint."""
-    hints = _hints(declared.__class__)
-    for each in fields(declared):
-        value = getattr(declared, each.name)
-        if value is not each.default:
-            _require(each.name, value, hints[each.name], error)
+    for name, default, hint in _fields(declared.__class__):
+        value = getattr(declared, name)
+        if value is not default:
+            _require(name, value, hint, error)
+
+
+@cache
+def _fields(cls: Any) -> list[tuple[str, object, Any]]:
+    hints = _hints(cls)
+    return [(each.name, each.default, hints[each.name]) for each in fields(cls)]
 
 
 def check_arguments(
@@ -66,6 +71,8 @@ def _mismatches(name: str, value: object, hint: Any) -> Iterator[tuple[str, obje
         return
     kind, of = get_origin(hint) or hint, get_args(hint)
     if kind is UnionType:
+        if type(value) in of:
+            return
         found = [list(_mismatches(name, value, each)) for each in of]
         if all(found):
             yield from found[0] if of[1:] == (NoneType,) else [(name, value, hint)]
