@@ -1,6 +1,8 @@
 """The harness, with applications from each kind of engine and session factory."""
 
 import asyncio
+import subprocess
+import sys
 from contextlib import ExitStack
 from datetime import UTC, datetime, timedelta
 
@@ -226,6 +228,21 @@ def test_the_fixture_is_refused_outside_pytest(monkeypatch):
     monkeypatch.delenv("PYTEST_VERSION")
     with pytest.raises(SettingsError, match="only in conftest"):
         fixtures.app_fixture(Postroom())
+
+
+def test_the_fixture_prints_nothing_when_python_exits(tmp_path):
+    (tmp_path / "shop.py").write_text(
+        "from postroom import Postroom\n"
+        "from postroom.testing.fixtures import app_fixture\n"
+        "outbox = app_fixture(Postroom.from_url('sqlite:///shop.db'))\n"
+        "def test_nothing_is_put(outbox):\n"
+        "    assert outbox.drain() == 0\n"
+    )
+    command = [sys.executable, "-m", "pytest", "--disable-plugin-autoload", "shop.py"]
+
+    done = subprocess.run(command, cwd=tmp_path, capture_output=True, text=True, check=False)
+
+    assert (done.returncode, done.stderr) == (0, "")
 
 
 def test_the_harnesses_of_two_applications_may_end_in_any_order(tmp_path):

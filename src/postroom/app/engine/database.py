@@ -5,6 +5,7 @@ import sys
 from collections.abc import AsyncIterator, Callable, Iterator, Mapping
 from contextlib import (
     AbstractContextManager,
+    ExitStack,
     asynccontextmanager,
     contextmanager,
     nullcontext,
@@ -147,14 +148,13 @@ class Database:
         """Whether idle connections to a server stay open until the engine is disposed."""
         return type(self.engine.pool) is QueuePool and self.engine.dialect.name != "sqlite"
 
-    @contextmanager
-    def calling_at_dispose(self, function: Callable[[object], None]) -> Iterator[None]:
-        """Call the function with the engine whenever that is disposed during the block."""
+    def calling_at_dispose(self, function: Callable[[object], None]) -> ExitStack:
+        """Call the function with the engine whenever that is disposed, until the block ends."""
+        # Not a generator: `app_fixture` never ends the block, whose cleanup would fail at exit.
         event.listen(self.engine, "engine_disposed", function)
-        try:
-            yield
-        finally:
-            event.remove(self.engine, "engine_disposed", function)
+        undo = ExitStack()
+        undo.callback(event.remove, self.engine, "engine_disposed", function)
+        return undo
 
     async def release(self) -> None:
         """Close the idle connections of our own engine, and async ones, whose loop may end now."""
