@@ -10,7 +10,7 @@ from pymssql import _mssql
 
 import postroom.stores
 from postroom.connections import mssql as callers
-from postroom.connections.paramstyle import positional
+from postroom.connections.paramstyle import execute_arguments
 from postroom.errors import StoreError
 from postroom.message import State
 from postroom.store import Query
@@ -142,7 +142,7 @@ def test_a_statement_for_callers_is_valid_on_both_clients_and_has_one_result(che
     sql = SQL[name] if SQL[name].startswith("select") else SQL[name] + COUNTED
     text, bound = call(sql, values_of(name) | {"now": None, "error": None, "topic": ""})
     # An ODBC driver numbers the markers, and declares each with the type of its value.
-    marked, values = positional(text, bound, "qmark")
+    marked, values = execute_arguments(text, bound, "qmark")
     numbers = iter(range(len(values)))
     declared = [
         f"@P{n} {'bigint' if type(v) is int else 'varbinary(max)'}" for n, v in enumerate(values)
