@@ -13,7 +13,6 @@ from typing import Any, Literal, Self
 
 from postroom.connections.await_check import is_in_handler
 from postroom.connections.detect import trusted, unwrapped
-from postroom.connections.handlers.session_state import may_change_session
 from postroom.connections.protocols import SqliteConnection
 from postroom.errors import NoTransaction
 from postroom.process.forks import FileId, Forkable, InheritedTransaction, check, file_id_of
@@ -162,8 +161,11 @@ class WatchedConnection(sqlite3.Connection):
 
     def note(self, sql: str) -> None:
         """Set `has_changed` if the statement may leave state behind."""
-        if may_change_session(sql):
-            self.has_changed = True
+        if not self.has_changed:
+            # A process that only puts reuses no connection, and does not need the module.
+            from postroom.connections.handlers import session_state
+
+            self.has_changed = session_state.may_change_session(sql)
 
     def cursor(self, factory: Any = None) -> Any:
         """Return a watched cursor; a caller's own class may run anything."""

@@ -28,6 +28,7 @@ class ReusableConnection(WatchedConnection):
         self.path = database
         self.file_id = file_id_of(database)
         self.cursors = WeakSet[sqlite3.Cursor]()
+        self.has_changed = True  # not watched yet, so the pragmas of connect hooks may stay
 
     def cursor(self, factory: Any = None) -> Any:
         """Remember the cursor, whose unread rows would keep an old snapshot open."""
@@ -72,7 +73,7 @@ class SqliteReuse(Forkable):
         if connection is None:
             driver: Any = entry.driver_connection
             connection = entry.info[_CONNECTION] = getattr(driver, "_conn", driver)  # of aiosqlite
-            connection.has_changed = False  # the pragmas of the application's connect hooks stay
+            connection.has_changed = not self._blocks
         elif not self._idle.pop(connection, False):
             raise DisconnectionError("the connection was closed")
         elif connection.file_id != file_id_of(connection.path):
