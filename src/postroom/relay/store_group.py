@@ -91,6 +91,8 @@ class StoreGroup:
             worker.sweeper.stop_deferring()
         self._waiting.difference_update(member.workers)
         self._wake(self._workers())
+        if self._late_wake is not None and not self.members:
+            self._late_wake.cancel()
 
     async def listen(self, guard: Guard) -> None:
         """Listen for all members; another takes over at an error or a cancellation."""
