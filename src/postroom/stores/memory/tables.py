@@ -192,7 +192,8 @@ class Tables:
         else:
             row = with_error(row, IDENTIFIED_AGAIN)
             row = replace(row, state=State.WAITING, blocks=True, due_at=now)
-        self.change(replace(row, message=message, lane=lane_of(message.key, message.id)))
+        lane = row.lane if message.key is None else lane_of(message.key, message.id)
+        self.change(replace(row, message=message, lane=lane))
         return True
 
     def owned(self, lanes: Collection[Lane]) -> frozenset[LaneId]:

@@ -681,9 +681,11 @@ class SqlStore(SqlWriter):
     async def reidentify(self, entry: Entry, message: Message) -> bool:
         """Change a stored message's identity."""
         row = new_row(Addressed(entry.route, message), 0)
-        values = {name: row[name] for name in ("id", "type", "key", "version", "headers", "lane")}
-        values |= {"seq": entry.seq, "old_id": entry.message.id, "old_lane": entry.lane}
-        numbers = sorted({entry.lane, lane_of(message.key, message.id)})
+        values = {name: row[name] for name in ("id", "type", "key", "version", "headers")}
+        lane = entry.lane if message.key is None else lane_of(message.key, message.id)
+        values |= {"lane": lane, "old_lane": entry.lane}
+        values |= {"seq": entry.seq, "old_id": entry.message.id}
+        numbers = sorted({entry.lane, lane})
 
         async def write(tx: Transaction) -> bool:
             lanes = [{"route": entry.route, "number": number} for number in numbers]

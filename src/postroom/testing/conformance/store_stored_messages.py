@@ -69,6 +69,15 @@ class StoredMessageTests(StoreHooks):
         await store.sweep(lanes, limit=ALL, orphans=True)
         assert await stage.send_all(lanes) == ["é'1", "later"]
 
+    async def test_a_row_that_gets_no_key_keeps_its_lane(self, stage: Stage) -> None:
+        await keep(stage, message("placeholder"))
+        before = await stage.row("placeholder")
+        assert lane_of(None, "new") != before.lane
+
+        assert await stage.store.reidentify(before, replace(before.message, id="new"))
+
+        assert (await stage.row("new")).lane == before.lane
+
     async def test_stored_rows_tell_what_became_of_them(self, stage: Stage) -> None:
         now = stage.clock.now()
         first = Message(
