@@ -14,7 +14,7 @@ from postroom._internal.tasks import in_background
 from postroom.brokers.memory import MemoryBroker
 from postroom.drivers import open_store
 from postroom.errors import StoreUnavailable
-from postroom.relay import Relay, RelayOptions
+from postroom.relay import Relay, RelayOptions, store_group
 from postroom.relay.new_rows import NewRows
 from postroom.stores.sql import leases
 from tests.support.servers import mysql_servers, needed
@@ -279,7 +279,7 @@ async def test_frequent_commits_without_puts_cause_few_reads(tmp_path):
     assert pauses[20] - pauses[0] > 0.05
 
 
-async def test_a_change_amid_frequent_commits_is_found_by_one_late_read(tmp_path, caplog):
+async def test_a_change_amid_frequent_commits_is_found_by_one_late_read(tmp_path):
     store = open_store(url := f"sqlite:///{tmp_path}/shop.db")
     engine = sa.create_engine(url)
     async with AsyncExitStack() as stack:
@@ -302,12 +302,10 @@ async def test_a_change_amid_frequent_commits_is_found_by_one_late_read(tmp_path
         await until(lambda: len(commits) > 40)
         await until(lambda: asyncio.to_thread(make_sent_rows_ready, engine))
         await until(lambda: len(process.sent) == 3)
-        enough = len(commits) + 3
-        await until(lambda: len(commits) >= enough)
-    await asyncio.sleep(0.3)  # a late read that was pending at the stop would fail now
+        group = store_group._groups[asyncio.get_running_loop(), id(store)]
 
     assert commits[40] - commits[0] < 25
-    assert [record for record in caplog.records if record.name == "asyncio"] == []
+    assert group._late_wake.cancelled()  # it would raise in a group without members
 
 
 def make_sent_rows_ready(engine):

@@ -613,9 +613,9 @@ class Consuming(Protocol):
     async def reidentify(self, entry: Entry, message: Message) -> bool:
         """Give the row the message's id, type, key, version and headers, and the lane of that key.
 
-        The row keeps its seq and, without a key, its lane, in which such rows may have an order.
-        A dead one stays dead, and takes the entry's `blocks`. One that is ready, waiting or held
-        becomes a blocking retry that is due now.
+        The row keeps its seq. A dead one stays dead, and takes the entry's `blocks`. One that is
+        ready, waiting or held becomes a blocking retry that is due now. Without a key, the row
+        keeps its lane too: a consumer with a `Source` orders keyless rows by using one lane.
 
         Returns False if its id or lane has changed, or if it has finished, died or been replayed
         since it was read. Raises StoreError if another row of its route has the new id.
