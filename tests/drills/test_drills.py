@@ -148,12 +148,23 @@ DRILLS = [
     ),
     Drill(
         "PostroomConsumerBehind",
-        "consumer is stopped",
-        setup=Setup(processes=APART, settings={"health.max_queue_age": "3s"}),
+        "on-demand consumer does not start",
+        setup=Setup(
+            processes=APART, settings={"health.max_queue_age": "3s", "health.on_demand": "true"}
+        ),
         incident=[do.stop("consume"), do.put()],
         codes=["consumer_behind"],
         finding="group billing: the oldest message .*has waited",
         remedy=[by_hand("If the consumer is not running, start it", do.start("consume"))],
+    ),
+    Drill(
+        "PostroomNoWorker",
+        "consumer is stopped",
+        setup=Setup(processes=APART),
+        incident=[do.stop("consume"), do.put()],
+        codes=["no_worker"],
+        finding="group billing: 6 messages and no consumer is alive",
+        remedy=[by_hand("Start `postroom run`", do.start("consume"))],
     ),
     Drill(
         "PostroomNoWorker",
