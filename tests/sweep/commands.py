@@ -401,7 +401,11 @@ class Operator:
             consumer = pause.route.partition("inbox:")[2]
             if consumer:
                 selection = Selection(consumer=consumer)
-                report = await operations.reconcile(selection, include_in_flight=True)
+                compare = partial(operations.reconcile, selection, include_in_flight=True)
+                report = await compare()
+                # As the guide says: the groups are older than the consumers' first start.
+                if any(notice.code == "before_subscription" for notice in report.warnings):
+                    report = await compare(backfill=True)
                 missing = self._tenant.pairs((row.id for row in report.messages()), consumer)
                 await self._repair(report, missing)
             if pause.actor == "on_failover":

@@ -735,8 +735,8 @@ BUGS = {
     ),
     "repair-skips-a-message": Bug(
         "operations/reconcile/repair.py",
-        "redeliver(consumer.name, messages,",
-        "redeliver(consumer.name, messages[1:],",
+        "with_lanes(consumer, rows), actor",
+        "with_lanes(consumer, rows[1:]), actor",
         "reordered",
         seed=38,
     ),

@@ -17,6 +17,7 @@ from tests.sweep.faults import process
 from tests.sweep.journal import Pause
 
 _REFUSAL = re.compile("injected (refusal|AUTH)")
+_ADOPT = re.compile(r"`postroom (--outbox (?P<outbox>\S+) )?topology --adopt (?P<consumer>\w+)`")
 _HEARTBEAT_TIMEOUT = 5
 """Seconds after which the broker disconnects a frozen process."""
 
@@ -144,11 +145,20 @@ class Processes:
                     group.create_task(app.run_consumer(consumer, started.stop))
         except* Exception as errors:
             # A refusal at the start means a wrong setup, which ends the process.
-            if not _REFUSAL.search(repr(errors)):
+            if not self._is_expected(repr(errors)):
                 raise
             self._world.note_fault("kill")
         finally:
             await self._end(started)
+
+    def _is_expected(self, refusal):
+        """A failover may lose a new consumer's record; the operator then follows the advice."""
+        world, advice = self._world, _ADOPT.search(refusal)
+        if advice and any(kind == "failover" for kind, *_ in world.faults):
+            adopting = world.tenants[advice["outbox"]].action("adopt")(advice["consumer"])
+            Context().run(world.start, adopting)
+            return True
+        return bool(_REFUSAL.search(refusal))
 
     async def _end(self, target):
         if self._world.injector.closed:
@@ -170,7 +180,7 @@ class Processes:
         if world.plan.sensitive:
             (tenant or next(iter(world.tenants.values()))).leaks.search_event(event)
         if isinstance(event, events.OutboxFailed):  # it is restarted within the process
-            if not _REFUSAL.search(event.error):
+            if not self._is_expected(event.error):
                 world.errors.append(event.error)
             world.note_fault("kill", event.delay.total_seconds())
         if isinstance(event, events.ConsumerPaused | events.ConsumerResumed):

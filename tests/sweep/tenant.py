@@ -5,6 +5,7 @@ import json
 import math
 from collections import Counter
 from contextlib import suppress
+from dataclasses import replace
 from datetime import timedelta
 from functools import partial
 from itertools import cycle, islice
@@ -103,6 +104,11 @@ class Tenant:
             getattr(self._operator, name)
             if name in (*COMMANDS, *stuck_ticks.COMMANDS, "cancel")
             else getattr(self, f"_{name}")
+        )
+
+    async def _adopt(self, consumer):
+        await self.store.change_consumer(
+            consumer, lambda record, _: replace(record, owns_group=True, location=None)
         )
 
     async def recover(self, since):

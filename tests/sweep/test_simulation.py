@@ -122,8 +122,18 @@ def test_each_tick_takes_effect_once_through_kills_and_daylight_saving():
 
 
 @pytest.mark.soak
-def test_a_pause_that_has_ended_does_not_end_the_next_subscription():
-    assert run("simulate", "--seed=60763", "--count=1").startswith("1 histories, 0 failed")
+@pytest.mark.parametrize(
+    "seed",
+    [
+        pytest.param(60763, id="an ended pause keeps the next subscription"),
+        pytest.param(10670, id="a failover loses revisions of a schedule"),
+        pytest.param(10168, id="a repair continues the count of attempts"),
+        pytest.param(10277, id="a failover loses a part of the first backlog"),
+        pytest.param(10536, id="a failover loses the record of a new consumer"),
+    ],
+)
+def test_seeds_that_have_failed(seed):
+    assert run("simulate", f"--seed={seed}", "--count=1").startswith("1 histories, 0 failed")
 
 
 @pytest.mark.soak

@@ -25,6 +25,7 @@ from postroom.consumer.attempts import calls, stopping
 from postroom.consumer.attempts.handler_threads import HandlerEnded
 from postroom.operations import Operations
 from postroom.process import replacement
+from postroom.store import Kept
 from postroom.store.lane import lane_of
 from postroom.store.reserved_ids import notes_id
 from postroom.store.waits import running_in
@@ -493,7 +494,7 @@ async def test_the_hung_message_of_a_batch_is_found_and_charged(tmp_path):
     async with app:
         await app.store.migrate()
         pages = [Message(id=str(number), type="page", payload=b"") for number in range(3)]
-        await app.store.redeliver("index", pages, actor="ann")
+        await app.store.redeliver("index", [Kept("index", page) for page in pages], actor="ann")
         working = asyncio.create_task(app.run_consumer(consumer, stop))
         await drained(app)
         stop.set()

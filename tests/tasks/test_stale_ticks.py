@@ -59,7 +59,7 @@ class Reports:
         (record,) = await self.store.schedules()
         (rules,) = self.consumer.handlers.tasks.values()
         kept = [Kept("tasks", rules.tick_message(record, tick)) for tick in ticks]
-        record = replace(record, last_tick=ticks[-1], revision=record.revision + 1)
+        record = replace(record, last_tick=ticks[-1])
         assert await self.store.advance_schedule(record, kept, ())
 
     async def drain(self):

@@ -1,8 +1,12 @@
 """Which handlers may run at once: Postroom adds no parallel work that was not asked for."""
 
+from collections.abc import Sequence
+from dataclasses import replace
+
 from postroom.broker import Source
 from postroom.consumer.options import ConsumerOptions
 from postroom.message import Message
+from postroom.store import Kept
 
 _DEFAULT_CALLS = 8
 
@@ -15,6 +19,13 @@ def slot_count(consumer: ConsumerOptions) -> int:
 def orders_keyless(consumer: ConsumerOptions) -> bool:
     """Return whether messages without a key start one at a time, in arrival order."""
     return consumer.concurrency is None and consumer.ordered and consumer.source != Source()
+
+
+def with_lanes(consumer: ConsumerOptions, rows: Sequence[Kept]) -> Sequence[Kept]:
+    """Give the keyless rows one lane if they have an order: one process reads a lane, in order."""
+    if not orders_keyless(consumer):
+        return rows
+    return [replace(row, lane=0) if row.message.key is None else row for row in rows]
 
 
 def runs_in_sequence(consumer: ConsumerOptions, message: Message) -> bool:

@@ -115,8 +115,7 @@ class Scheduler:
             wait = min(wait, await self._advance(store, rules, schedule, own, now))
         for record in records.values():
             if record.name not in self._periodic and _is_abandoned(record, now):
-                retired = replace(record, next_tick=None, revision=record.revision + 1)
-                await store.advance_schedule(retired, (), ())
+                await store.advance_schedule(replace(record, next_tick=None), (), ())
         if self._periodic and (not self._compared_at or now - self._compared_at > _COMPARE_EVERY):
             self._compared_at = now
             self._warn_of_other_services(await store.workers())
@@ -140,7 +139,6 @@ class Scheduler:
                 timezone=schedule.timezone,
                 created_at=now,
                 covered_until=now,
-                revision=0,
             )
         elif undeclared := _ticks_while_removed(record, now):
             record = replace(record, covered_until=now)
@@ -217,7 +215,6 @@ class Scheduler:
             covered_until=covered_until,
             last_tick=max(due.to_put, default=record.last_tick),
             next_tick=schedule.next_after(covered_until),
-            revision=record.revision + 1,
         )
         ticks = [Kept(consumer, rules.tick_message(record, tick)) for tick in due.to_put]
         if await store.advance_schedule(changed, ticks, due.skipped) and due.skipped:
@@ -290,8 +287,7 @@ async def _keep_declared(
 ) -> None:
     """Move `next_tick` on while ticks wait, or a process without the task would retire it."""
     if record.next_tick is None or record.next_tick <= now:
-        changed = replace(record, next_tick=schedule.next_after(now), revision=record.revision + 1)
-        await store.advance_schedule(changed, (), ())
+        await store.advance_schedule(replace(record, next_tick=schedule.next_after(now)), (), ())
 
 
 async def _rewind(store: Store, record: ScheduleRecord) -> bool:
@@ -307,7 +303,6 @@ async def _rewind(store: Store, record: ScheduleRecord) -> bool:
         covered_until=max(now - MISSED_AFTER, min(record.created_at, now)),
         last_tick=None,
         next_tick=None,
-        revision=record.revision + 1,
     )
     await store.advance_schedule(rewound, (), ())
     return True

@@ -643,8 +643,8 @@ class Consuming(Protocol):
     ) -> bool:
         """Write the record, store the ticks and audit the skipped ones, in one transaction.
 
-        Returns False, and changes nothing, unless the stored record has the previous revision. A
-        record with revision 1 must be new.
+        Returns False, and changes nothing, unless the stored record has this record's revision,
+        or none is stored and that revision is 0. It stores the record's `next_revision()`.
         """
         ...
 
@@ -960,7 +960,7 @@ class Operating(Protocol):
         """Return those of the ids that the consumer's inbox does not have."""
         ...
 
-    async def redeliver(self, consumer: str, messages: Sequence[Message], *, actor: str) -> int:
+    async def redeliver(self, consumer: str, rows: Sequence[Kept], *, actor: str) -> int:
         """Store the messages as `keep` does, in one audited transaction; return how many.
 
         A sent row of the consumer without an inbox row is replaced: its commit was lost.

@@ -3,6 +3,7 @@
 from collections.abc import Collection, Sequence
 from dataclasses import dataclass, field
 from datetime import UTC, datetime
+from secrets import randbits
 
 from postroom.message import REPLAY, Message, made_at
 from postroom.store.outcome import Dead, Settled
@@ -27,8 +28,12 @@ class ScheduleRecord:
     """The last tick that was put."""
     next_tick: datetime | None = None
     """None if the running processes no longer declare the task."""
-    revision: int = 1
-    """Increases by one with each change."""
+    revision: int = 0
+    """Names the stored state from which this record was read; 0 if it is new."""
+
+    def next_revision(self) -> int:
+        """Return a revision for a change: a counter would repeat those that a failover has lost."""
+        return 2 + randbits(62) if self.revision else 1
 
 
 @dataclass(frozen=True, slots=True)

@@ -371,6 +371,27 @@ async def test_the_backlog_of_a_source_moves_without_its_declaration(shop):
     assert "still_subscribed" in [notice.code for notice in result.warnings]
 
 
+@on("sqlite-rabbitmq")
+async def test_keyless_messages_of_a_source_keep_their_order(shop):
+    await shop.create_foreign_group("legacy", "paid")
+    options = {"billing": {"source": Source(queue="postroom.legacy")}}
+    async with shop.deployed(options=options, billing="paid") as app:
+        async with shop.running(app):
+            await shop.send(app, "paid")
+            await shop.handled(1)
+        with app.begin() as session:
+            for number in range(100, 120):
+                app.put(session, {"number": number}, type=f"{shop.prefix}paid")
+        await shop.publish(app)
+
+    async with shop.deployed(invoicing="paid") as app:
+        await shop.move(app, "billing", "invoicing").apply(actor=ACTOR)
+        rows = await shop.stored(app, "invoicing")
+
+    assert len(rows) == 20
+    assert len({row.lane for row in rows}) == 1
+
+
 @pytest.mark.parametrize(
     ("code", "options", "arguments", "error"),
     [

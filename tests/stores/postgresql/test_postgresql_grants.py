@@ -233,10 +233,11 @@ async def relay(staff: RestrictedRole) -> None:
     now = sandbox.clock.now()
     schedule = new_schedule(name, now)
     assert await store.advance_schedule(schedule, [], [])
-    assert await store.advance_schedule(replace(schedule, revision=2), [], [])
+    assert await store.advance_schedule(replace(schedule, revision=1), [], [])
     await sandbox.sql("select setval('postroom_asleep', 9000000000000000)")
     tick = Kept("tasks", message(uuid4().hex))
-    assert await store.advance_schedule(replace(schedule, revision=3), [tick], [])
+    (schedule,) = [each for each in await store.schedules() if each.name == name]
+    assert await store.advance_schedule(schedule, [tick], [])
     await woken(staff)
     await beat(store, name, now)
     await record_consumer(store, name, moves=False)
@@ -266,7 +267,7 @@ async def resume_task(owner: PostgresqlStore, desk: PostgresqlStore, now: dateti
     schedule = new_schedule(uuid4().hex, now)
     assert await owner.advance_schedule(schedule, [], [])
     assert await desk.schedules()
-    assert await desk.advance_schedule(replace(schedule, revision=2), [], [])
+    assert await desk.advance_schedule(replace(schedule, revision=1), [], [])
 
 
 async def beat(store: PostgresqlStore, name: str, now: datetime) -> None:
@@ -377,7 +378,9 @@ async def attend(staff: RestrictedRole) -> None:
     assert not await desk.failures("m")
     assert not await sandbox.sql(CLAIMS_LEFT)
     await sandbox.sql("select setval('postroom_asleep', 9000000000000000)")
-    assert await desk.redeliver("shipping", [message(uuid4().hex)], actor="ada") == 1
+    assert (
+        await desk.redeliver("shipping", [Kept("shipping", message(uuid4().hex))], actor="ada") == 1
+    )
     await woken(staff)
     assert await desk.audit(limit=9)
     assert await desk.pause(route := uuid4().hex, actor="ada", reason="")

@@ -7,7 +7,6 @@ import time
 from collections import defaultdict
 from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 from contextlib import AbstractAsyncContextManager, nullcontext, suppress
-from dataclasses import replace
 from datetime import UTC, datetime, timedelta
 
 from postroom import events
@@ -22,7 +21,7 @@ from postroom.connections.failures.outages import (
     wrong_server,
 )
 from postroom.connections.handlers.interrupts import note_pool
-from postroom.consumer.concurrency import orders_keyless
+from postroom.consumer.concurrency import with_lanes
 from postroom.consumer.failures import (
     inbox_error,
     pause_reason,
@@ -221,9 +220,7 @@ class ConsumerDatabase:
         return count
 
     def _keep(self, rows: Sequence[Kept]) -> Statement:
-        if orders_keyless(self._options):  # a lane is read in order, by one process
-            rows = [replace(row, lane=0) if row.message.key is None else row for row in rows]
-        return self._options.store.keep(rows)
+        return self._options.store.keep(with_lanes(self._options, rows))
 
     async def store_deliveries(self, rows: Sequence[Kept], *, after: Sequence[Kept] = ()) -> None:
         """Store messages like `store_messages`, and emit `Skipped` for each that is not new.

@@ -18,6 +18,7 @@ from postroom.broker import (
     Sample,
     with_defaults,
 )
+from postroom.consumer.concurrency import with_lanes
 from postroom.consumer.failures import letter_reason
 from postroom.consumer.receiving.delivery import stored_row
 from postroom.consumer.receiving.identifier import Identifier
@@ -102,8 +103,14 @@ class BacklogMove:
         if isinstance(broker, HasDeadLetters) and await side.queues():
             while letters := await broker.dead_letters(group, limit=_DEAD_LETTERS_PER_TRANSACTION):
                 rows = [self._dead_row(side, letter) for letter in letters]
-                await side.tables.store_messages(side.name, rows)
+                await self._store(side, rows)
                 await broker.discard_dead(group, [letter.position for letter in letters])
+
+    async def _store(self, side: Side, rows: Sequence[Kept]) -> None:
+        """The old consumer's rows keep their lanes when they pass to the new one."""
+        for consumer in (side.consumer, self.plan.new.consumer):
+            rows = with_lanes(consumer, rows)
+        await side.tables.store_messages(side.name, rows)
 
     def _dead_row(self, side: Side, letter: DeadLetter) -> Kept:
         sample = Sample(message=letter.message)
@@ -137,7 +144,7 @@ class BacklogMove:
                 elif (DeliveryFacts(delivery).published_at or FOREVER) < history_end:
                     continue  # the earlier move covered it, and the broker has only retained it
                 rows += _rows(old, identified)
-            await old.tables.store_messages(old.name, rows)
+            await self._store(old, rows)
 
         topics = await self._old_topics(is_last=is_last)
         if topics is not None:
@@ -182,7 +189,7 @@ class BacklogMove:
             times = await old.tables.handled_times(old.name, old_ids)
             handled = {message_id for message_id, at in times.items() if at <= plan.ids_until}
             rows = [row for row in rows if row.message.id not in handled]
-            await new.tables.store_messages(new.name, rows)
+            await self._store(new, rows)
 
         await self._drain(new, new.consumer.topics, store)
 

@@ -140,7 +140,7 @@ class RecordMove:
         for name, record in (await scheduled_tasks(old.database, old.name)).items():
             if local_type(old.name, name) not in self._plan.types:
                 continue
-            moved = replace(record, consumer=new.name, revision=1)
+            moved = replace(record, consumer=new.name, revision=0)
             await new.database.store.advance_schedule(moved, (), ())
             if (pause := await old.pause_of(periodic_route(old.name, name))) is not None:
                 route = periodic_route(new.name, name)

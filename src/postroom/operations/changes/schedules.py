@@ -1,6 +1,5 @@
 """Find a periodic task by its name, run it now, and forget the ticks of its pause."""
 
-from collections.abc import Sequence
 from dataclasses import replace
 from datetime import datetime
 
@@ -67,7 +66,7 @@ async def trigger(sources: Sources, task: str, *, consumer: str | None, actor: s
         kind = local_type(record.consumer, record.name)
         headers = {TICK: now.isoformat()}
         message = Message(type=kind, topic=kind, key=record.name, payload=b"{}", headers=headers)
-        if await _write(database, record, [Kept(record.consumer, message)]):
+        if await database.store.advance_schedule(record, [Kept(record.consumer, message)], ()):
             break
     detail = audit_detail(Query(route=inbox_route(record.consumer), type=kind, ids=[message.id]))
     desk = sources.desk(database, actor)
@@ -110,7 +109,7 @@ async def cover_pause(
             covered_until = max(earlier, default=now)
             next_tick = record.next_tick and schedule.next_after(covered_until)
             record = replace(record, covered_until=covered_until, next_tick=next_tick)
-            if await _write(database, record, skipped=earlier) and not earlier:
+            if await database.store.advance_schedule(record, (), earlier) and not earlier:
                 return []
         except StoreUnavailable:
             raise
@@ -119,14 +118,3 @@ async def cover_pause(
             if isinstance(error, StoreError):
                 text += f"; {_GRANT}"
             return [Notice(code="ticks_not_covered", message=text)]
-
-
-async def _write(
-    database: Database,
-    record: ScheduleRecord,
-    ticks: Sequence[Kept] = (),
-    skipped: Sequence[datetime] = (),
-) -> bool:
-    store = database.store
-    record = replace(record, revision=record.revision + 1)
-    return await store.advance_schedule(record, ticks, skipped)

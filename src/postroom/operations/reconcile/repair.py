@@ -13,6 +13,7 @@ from dataclasses import dataclass, replace
 
 from postroom._internal.clock import to_micros
 from postroom.consumer import Consumer
+from postroom.consumer.concurrency import with_lanes
 from postroom.consumer.derived import deliveries_pass_stored
 from postroom.desk.losses import Ledger
 from postroom.message import Entry, Message
@@ -28,7 +29,7 @@ from postroom.operations.reconcile.candidates import Candidates, MissingMessage
 from postroom.operations.reconcile.model import Reconciliation
 from postroom.operations.selection import known_consumers, scan_rows
 from postroom.operations.sources import Sources
-from postroom.store import Query, consumer_of
+from postroom.store import Kept, Query, Store, consumer_of, inbox_route
 
 _BATCH = 100
 """Messages per transaction; their payloads are in memory."""
@@ -76,8 +77,8 @@ class RepairPlan(Plan):
         missing.remove_due_before(await histories[0].pruned_before(self.sources, consumer))
         missing.remove_expired(to_micros(now))
         for page in missing.pages(_BATCH):
-            messages = await self._messages(page)
-            yield await store.redeliver(consumer.name, messages, actor=actor)
+            rows = [await _row(store, consumer, message) for message in await self._messages(page)]
+            yield await store.redeliver(consumer.name, with_lanes(consumer, rows), actor=actor)
         await Ledger(outbox, store, consumer.name).forget_arrived(complete=True)
         await Account(self.sources, consumer, histories, now).warn_of_new_arrivals(missing)
 
@@ -97,6 +98,13 @@ class RepairPlan(Plan):
         topic = published_topic(postroom, route, message.topic)
         message = replace(message, topic=topic, headers={**message.headers, **labels})
         return event_of(message, route.cloudevents) if route and route.cloudevents else message
+
+
+async def _row(store: Store, consumer: Consumer, message: Message) -> Kept:
+    """Continue the count of attempts that a broker has lost with the message's retry."""
+    failures = await store.failures(message.id) if consumer.mode == "broker" else ()
+    own = [each.attempt for each in failures if each.route == inbox_route(consumer.name)]
+    return Kept(consumer.name, message, attempts=(own and own[-1]) or 0)
 
 
 async def plan_repair(report: Reconciliation, _limit: int) -> RepairPlan:

@@ -403,17 +403,15 @@ class MemoryStore(MemoryBrowsing):
         with self._mutex:
             return list(enumerate(self._tables.audit, 1))[max(number, 0) :][:limit]
 
-    async def redeliver(self, consumer: str, messages: Sequence[Message], *, actor: str) -> int:
+    async def redeliver(self, consumer: str, rows: Sequence[Kept], *, actor: str) -> int:
         """Store the messages that the consumer has neither marked nor stored; return how many."""
-        settled = Query(route=inbox_route(consumer), ids=[message.id for message in messages])
+        settled = Query(route=inbox_route(consumer), ids=[row.message.id for row in rows])
         async with self.begin() as tx:
             with self._mutex:
-                for row in self._tables.matching(settled, [State.SENT], len(messages)):
+                for row in self._tables.matching(settled, [State.SENT], len(rows)):
                     if (consumer, row.message.id) not in self._tables.inbox:
                         self._tables.remove(row)
-            ids = [
-                message.id for message in messages if tx.run(self.keep([Kept(consumer, message)]))
-            ]
+            ids = [row.message.id for row in rows if tx.run(self.keep([row]))]
         if ids:
             detail = audit_detail(Query(route=inbox_route(consumer), ids=ids))
             await self.record("repair", actor=actor, detail=detail, count=len(ids))
@@ -722,11 +720,12 @@ class MemoryStore(MemoryBrowsing):
     async def advance_schedule(
         self, record: ScheduleRecord, ticks: Sequence[Kept], skipped: Sequence[datetime]
     ) -> bool:
-        """Write the record with its ticks, unless another process has written that revision."""
+        """Write the record with its ticks, unless it has changed since it was read."""
         with self._mutex:
             stored = self._tables.schedules.get((record.consumer, record.name))
-            if record.revision != (1 if stored is None else stored.revision + 1):
+            if record.revision != (0 if stored is None else stored.revision):
                 return False
+            record = replace(record, revision=record.next_revision())
             self._tables.schedules[record.consumer, record.name] = record
             self._keep_now(ticks)
         if skipped:

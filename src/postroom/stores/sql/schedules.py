@@ -38,7 +38,7 @@ async def read(tx: Transaction) -> list[ScheduleRecord]:
 
 
 async def write(tx: Transaction, record: ScheduleRecord) -> bool:
-    """Write the record if it follows the stored revision; return whether it did."""
+    """Write the record if it has the stored revision; return whether it did."""
     values = {
         "name": record.name,
         "consumer": record.consumer,
@@ -48,10 +48,10 @@ async def write(tx: Transaction, record: ScheduleRecord) -> bool:
         "covered_until": micros(record.covered_until),
         "last_tick": micros(record.last_tick),
         "next_tick": micros(record.next_tick),
-        "revision": record.revision,
+        "revision": record.next_revision(),
     }
-    if record.revision > 1:
-        return bool(await tx.change("change-schedule", previous=record.revision - 1, **values))
+    if record.revision:
+        return bool(await tx.change("change-schedule", previous=record.revision, **values))
     if not tx.single_writer:
         await tx.change("lock-leases")  # processes that start together all try to add it
     if await tx.rows("has-schedule", consumer=record.consumer, name=record.name):

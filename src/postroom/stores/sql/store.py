@@ -650,9 +650,9 @@ class SqlStore(SqlWriter):
         rows = await self._rows("records-after", number=number, limit=limit)
         return [(row[0], record_of(row[1:])) for row in rows]
 
-    async def redeliver(self, consumer: str, messages: Sequence[Message], *, actor: str) -> int:
+    async def redeliver(self, consumer: str, rows: Sequence[Kept], *, actor: str) -> int:
         """Store the messages that the consumer has neither marked nor stored; return how many."""
-        ids, route = [message.id for message in messages], inbox_route(consumer)
+        ids, route = [row.message.id for row in rows], inbox_route(consumer)
 
         async def write(tx: Transaction) -> int:
             stored = await admin.find(tx, Query(route=route, ids=ids), len(ids))
@@ -661,13 +661,13 @@ class SqlStore(SqlWriter):
             # These were settled although their commit was lost.
             if seqs := [row.seq for row in stored if row.message.id in absent]:
                 await tx.change("prune-rows", seqs=seqs, before=2**62, horizon=None)
-            kept = [Kept(consumer, message) for message in messages if message.id in absent]
+            kept = [row for row in rows if row.message.id in absent]
             if count := await self._keep_in(tx, kept):
                 detail = audit_detail(Query(route=route, ids=[row.message.id for row in kept]))
                 await admin.record(tx, "repair", actor, detail, count)
             return count
 
-        return await self._dialect.write(write, admin=True) if messages else 0
+        return await self._dialect.write(write, admin=True) if rows else 0
 
     async def _keep_in(self, tx: Transaction, kept: Sequence[Kept]) -> int:
         """Run `keep` in one of the store's own transactions."""
@@ -708,7 +708,7 @@ class SqlStore(SqlWriter):
     async def advance_schedule(
         self, record: ScheduleRecord, ticks: Sequence[Kept], skipped: Sequence[datetime]
     ) -> bool:
-        """Write the record with its ticks, unless another process has written that revision."""
+        """Write the record with its ticks, unless it has changed since it was read."""
 
         async def write(tx: Transaction) -> bool:
             if not await schedules.write(tx, record):

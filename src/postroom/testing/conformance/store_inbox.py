@@ -112,8 +112,9 @@ class InboxTests(StoreHooks):
         await stage.run(stage.store.keep([Kept("shipping", messages[1])]))
 
         assert await store.unmarked("shipping", ids) == set(ids[1:])
-        assert await store.redeliver("shipping", messages, actor="ops") == 2
-        assert await store.redeliver("shipping", messages, actor="ops") == 0
+        rows = [Kept("shipping", each) for each in messages]
+        assert await store.redeliver("shipping", rows, actor="ops") == 2
+        assert await store.redeliver("shipping", rows, actor="ops") == 0
 
         assert [row.message for row in await stage.rows(State.READY)] == messages[1:]
         ((number, record),) = await store.audit_after(0, limit=9)

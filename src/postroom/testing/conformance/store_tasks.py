@@ -31,12 +31,14 @@ class TaskTests(StoreHooks):
             await store.advance_schedule(
                 replace(record, revision=revision), [Kept("tasks", message(tick))], ()
             )
-            for revision, tick in ((1, "a"), (1, "again"), (3, "early"), (2, "b"))
+            for revision, tick in ((0, "a"), (0, "again"), (2, "other"), (1, "b"), (1, "stale"))
         ]
 
-        assert written == [True, False, False, True]
+        assert written == [True, False, False, True, False]
         assert await stage.ids() == ["a", "b"]
-        assert list(await store.schedules()) == [replace(record, revision=2)]
+        (stored,) = await store.schedules()
+        assert replace(stored, revision=0) == record
+        assert await store.advance_schedule(stored, (), ())
 
     async def test_a_hook_is_stored_with_its_failure(self, stage: Stage) -> None:
         lanes = await stage.lease(routes={_ROUTE: True})
