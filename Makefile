@@ -51,7 +51,7 @@ SKIP_CORE  = $(if $(AFTER_CORE),--progress=$(PASSED)/$@)
 # ONLY names a part. For `make soak`, any other value selects tests by name (pytest -k).
 SOAK_PARTS   := static sweep tests lab month
 SQLITES      := sqlite-oldest sqlite-newest
-MATRIX_PARTS := latest $(SQLITES) lowest rabbitmq3 windows fuzz
+MATRIX_PARTS := partners latest $(SQLITES) lowest rabbitmq3 windows fuzz
 SOAK   := $(if $(ONLY),$(or $(filter $(SOAK_PARTS),$(ONLY)),matching),static lab-sweep month tests)
 MATRIX := $(or $(patsubst sqlite,$(SQLITES),$(ONLY)),$(MATRIX_PARTS))
 
@@ -168,7 +168,7 @@ soak-sweep:
 	@$(BIN)/pytest $(RECORD) -m background -n 2 tests/sweep
 
 soak-lab:
-	@$(SOAK_LAB)
+	@$(SOAK_LAB) -m "lab and not partners"
 
 # The low-priority sweep uses the CPU time that the lab leaves; `soak-tests` would leave it none.
 soak-lab-sweep:
@@ -176,23 +176,20 @@ soak-lab-sweep:
 
 # A month needs both cores, so one runs at a time.
 soak-month:
-	@$(BIN)/pytest $(RECORD) --capture=no -m month tests/deployment
+	@$(BIN)/pytest $(RECORD) --capture=no -m "month and not partners" tests/deployment
 
-soak-tests:
+other-programs:
 	@.ci/apicurio
 	@.ci/debezium
 	@.ci/spring-amqp
 	@.ci/node-packages tests/interop/nestjs
 	@.ci/node-packages tests/operations/contracts/asyncapi-parser
-	@$(SOAK_TESTS) -m "soak and not lab and not month and not background"
+
+soak-tests: other-programs
+	@$(SOAK_TESTS) -m "soak and not partners and not lab and not month and not background"
 
 # pytest exits with 5 if it selects no test.
-soak-matching:
-	@.ci/apicurio
-	@.ci/debezium
-	@.ci/spring-amqp
-	@.ci/node-packages tests/interop/nestjs
-	@.ci/node-packages tests/operations/contracts/asyncapi-parser
+soak-matching: other-programs
 	@$(SOAK_LAB) -k "$(ONLY)"; codes=$$?; \
 	$(SOAK_TESTS) -m "soak and not lab and not month" -k "$(ONLY)"; \
 	case $$codes$$? in \
@@ -201,10 +198,14 @@ soak-matching:
 	  *) false;; \
 	esac
 
-matrix: $(DEV) servers ## Test other versions of the libraries, SQLite and RabbitMQ, Windows, and fuzz; ONLY=lowest selects
+matrix: $(DEV) servers ## Test other partners, other versions of the libraries, SQLite and RabbitMQ, Windows, and fuzz; ONLY=lowest selects
 	@if [ -n "$(filter-out $(MATRIX_PARTS),$(MATRIX))" ]; then echo "No part '$(ONLY)'. Name sqlite, or one of: $(MATRIX_PARTS)." >&2; exit 2; fi
 	@$(RESTART)
 	@$(RERUN) .ci/steps $(addprefix matrix-,$(MATRIX))
+
+matrix-partners: other-programs $(BUILT) $(PARSER) $(PLACES)
+	$(SERVERS) $(SOAK_TESTS) -m "partners and not lab and not month"
+	$(SERVERS) $(BIN)/pytest $(RECORD) -m "partners and (lab or month)"
 
 matrix-latest: matrix-%:
 	POSTROOM_TEST_NEWEST=true .ci/variant $* $(RECORD) $(PARALLEL) -m "not soak and not crash"

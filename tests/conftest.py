@@ -23,6 +23,7 @@ from postroom.process import replacement
 pytest.register_assert_rewrite("tests.support")
 
 from tests.support.servers import MISSING  # noqa: E402
+from tests.support.tiers import is_conformance  # noqa: E402
 
 pytest_plugins = ["tests.support.progress", "tests.support.tiers"]
 
@@ -44,14 +45,13 @@ if signal.getsignal(signal.SIGINT) is signal.SIG_IGN:
     signal.signal(signal.SIGINT, signal.default_int_handler)
 
 _END_OF_CERTIFICATE = "-----END CERTIFICATE-----\n"
-_SUITES = "postroom.testing.conformance."
 _UVLOOP_SUBSET = (
     "AnswerTests.test_an_acknowledged",
     "AnswerTests.test_a_rejected_message_is_kept",
     "ConnectingTests.",
     "WaitingTests.",
 )
-"""The parts of every suite that `make check` repeats under uvloop; `make soak` runs the rest."""
+"""The parts of every suite that `make check` repeats under uvloop; `make matrix` runs the rest."""
 
 
 def pytest_addoption(parser):
@@ -69,7 +69,7 @@ def pytest_configure(config):
 
 
 def pytest_asyncio_loop_factories(item):
-    if _is_conformance(item) or item.get_closest_marker("both_loops"):
+    if is_conformance(item) or item.get_closest_marker("both_loops"):
         return {"asyncio": asyncio.new_event_loop, "uvloop": uvloop.new_event_loop}
     return {"asyncio": asyncio.new_event_loop}
 
@@ -86,6 +86,7 @@ def pytest_pycollect_makeitem():
 def pytest_itemcollected(item):
     if _repeats_on_uvloop(item) and not _in_uvloop_subset(item):
         item.add_marker(pytest.mark.soak)
+        item.add_marker(pytest.mark.partners)
 
 
 def _is_further_uvloop_repeat(item):
@@ -104,10 +105,6 @@ def _repeats_on_uvloop(item):
     params = item.callspec.params.values() if hasattr(item, "callspec") else ()
     on_uvloop = any(param is uvloop.new_event_loop for param in params)
     return on_uvloop and not item.get_closest_marker("both_loops")
-
-
-def _is_conformance(item):
-    return item.cls and any(base.__module__.startswith(_SUITES) for base in item.cls.__mro__)
 
 
 @pytest.hookimpl(wrapper=True)

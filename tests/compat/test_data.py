@@ -28,6 +28,8 @@ from tests.compat.recordings import (
     restore_sqlite,
 )
 
+pytestmark = pytest.mark.every_partner
+
 
 @each_release("migrations.json")
 def test_released_migrations_are_unchanged(release):

@@ -27,6 +27,8 @@ from tests.support.servers import (
     sqs_servers,
 )
 
+pytestmark = pytest.mark.every_partner
+
 SERVERS = {
     "rabbitmq": needed(rabbitmq_servers(), "RabbitMQ"),
     "kafka": needed(kafka_servers(), "Kafka"),

@@ -6,17 +6,30 @@ from fixtures, from several `parametrize` marks, or from an inherited conformanc
 A *selector* is the name of a test function, or one or more whole dash-separated parts of a case's
 id: "sqlite", "kafka" and "sqlite-kafka" all select `test_copies[sqlite-kafka]`.
 A tuple of selectors selects the cases that match all of them.
+
+Of the soak cases that differ only in their *partners* (server, client library, or setup of a
+conformance suite), `make soak` runs one. The others get the marker `partners`.
 """
 
 import os
-from collections import defaultdict
+import re
+from collections import Counter, defaultdict
 
 import pytest
 
 _MARKERS = (
     "soak_cases(*selectors): the selected cases run in `make soak`",
     "soak_except(*selectors): all but the selected cases run in `make soak`",
+    "partners: repeats a soak case with another partner; runs in `make matrix ONLY=partners`",
+    "every_partner: `make soak` runs its cases with all partners",
 )
+_PARTNER = re.compile(
+    r"\b(postgresql(-1[4-9])?|(mysql|mariadb)(-\d+\.\d+)?|(redis|valkey)(-[7-9])?|sqlite3?|memory"
+    r"|embedded|rabbitmq|kafka|nats|servicebus|sqs|sns|elasticmq|moto|asyncio"
+    r"|psycopg2?|asyncpg|pymysql|mysqldb|asyncmy|aiomysql|aiosqlite"
+    r"|async|(Async)?(Session|Connection)|session|connection)\b"
+)
+_WHOLE = ("every_partner", "lab", "month", "background", "partners")
 
 
 def pytest_configure(config):
@@ -36,6 +49,34 @@ def pytest_collection_modifyitems(config, items):
     # Without a server, or with single tests named, some cases are not collected.
     if os.environ.get("CI") == "true" and not any("::" in path for path in config.args):
         _require_that_selectors_match(items)
+    _choose_partners(items)
+
+
+def is_conformance(item):
+    suites = "postroom.testing.conformance."
+    return item.cls and any(base.__module__.startswith(suites) for base in item.cls.__mro__)
+
+
+def _choose_partners(items):
+    """Prefer the partners that `make check` lacks, and then those that the folder uses least."""
+    groups, uses = defaultdict(dict), defaultdict(Counter)
+    for item in sorted(items, key=lambda item: item.nodeid):
+        if not any(map(item.get_closest_marker, _WHOLE)):
+            case_id = item.callspec.id if hasattr(item, "callspec") else ""
+            partners = {found[0] for found in _PARTNER.finditer(case_id)}
+            place = item.parent.nodeid
+            if is_conformance(item):
+                place, partners = item.path.parent, {*partners, item.parent.nodeid}
+            subject = re.findall(r"[^- ]+", _PARTNER.sub("", case_id))
+            groups[item.path.parent, place, item.originalname, *subject][item] = partners
+    for (folder, *_), cases in groups.items():
+        long = [item for item in cases if item.get_closest_marker("soak")]
+        checked = set().union(*(cases[item] for item in cases if item not in long))
+        long.sort(key=lambda item: sum(uses[folder][name] for name in cases[item]))
+        long.sort(key=lambda item: len(cases[item] & checked))
+        uses[folder].update(cases[long[0]] if long else ())
+        for item in long[1:]:
+            item.add_marker(pytest.mark.partners)
 
 
 def _selects(marker, item):

@@ -10,7 +10,13 @@ from postroom.lab.servers import elasticmq, kafka, mysql, nats, rabbitmq, redis,
 from tests.support.servers import missing
 from tests.system.crash.running import LONGEST, run_lab
 
-pytestmark = [pytest.mark.soak, pytest.mark.lab, pytest.mark.crash, pytest.mark.timeout(LONGEST)]
+pytestmark = [
+    pytest.mark.soak,
+    pytest.mark.partners,
+    pytest.mark.lab,
+    pytest.mark.crash,
+    pytest.mark.timeout(LONGEST),
+]
 
 SERVERS = {
     "rabbitmq": rabbitmq,

@@ -50,7 +50,11 @@ RECOVERIES = {
 """How often a scenario checks the recovery time."""
 
 
-@pytest.fixture(scope="module", params=OWN)
+def as_further_partner(case):
+    return pytest.param(*case.values, id=case.id, marks=[*case.marks, pytest.mark.partners])
+
+
+@pytest.fixture(scope="module", params=[OWN[0], as_further_partner(OWN[1])])
 def run(request, tmp_path_factory):
     """Run the scenarios once."""
     only = [argument for name in NAMES for argument in ("--only", name)]
