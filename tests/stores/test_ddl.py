@@ -30,7 +30,7 @@ def test_the_latest_version_covers_every_migration_and_table():
     assert VERSIONS[LATEST] == {name: migration.version for name, migration in last.items()}
     created = re.findall(r"create table if not exists (\w+)", "".join(one.sql for one in mysql))
     assert set(table_names()) == set(created)
-    assert set(table_names()) == set(expected_tables(postgresql))
+    assert set(table_names()) == set(expected_tables(*postgresql))
 
 
 def test_postgresql_statements_need_no_asyncpg():

@@ -166,9 +166,12 @@ class Resources:
     def configure(self, consumer: Consumer) -> Consumer:
         """Return the consumer with the observers and the settings' defaults, ready to run."""
         self._failures.add_consumer(consumer.name, consumer.store)
-        consumer = replace(consumer, idle_poll=consumer.idle_poll or self.settings.relay.idle_poll)
-        if consumer.retention is None:
-            consumer = replace(consumer, retention=self.settings.retention.inbox)
+        own = consumer.retention
+        consumer = replace(
+            consumer,
+            idle_poll=consumer.idle_poll or self.settings.relay.idle_poll,
+            retention=self.settings.retention.inbox if own is None else own,
+        )
         consumer = consumer.within(self.routes, self.observers, self.settings.limits)
         if self._needs_no_broker(consumer):
             consumer = replace(consumer, broker=None)

@@ -12,7 +12,7 @@ from postroom.policies.route import Route, Routes
 from postroom.store import Query, Store
 
 _ROWS_PER_STATE = 200
-_UNSENT = (State.READY, State.WAITING, State.HELD, State.SCHEDULED)
+UNSENT = (State.READY, State.WAITING, State.HELD, State.SCHEDULED)
 _Topics = set[tuple[str, str]]
 """Pairs of a message type and its topic."""
 
@@ -28,7 +28,7 @@ class RoutePart:
 
 
 async def unsent_rows(
-    store: Store, routes: Iterable[Route], states: Sequence[State] = _UNSENT
+    store: Store, routes: Iterable[Route], states: Sequence[State] = UNSENT
 ) -> list[Entry]:
     """Return a sample of the rows that these routes have yet to publish, without payloads."""
     rows = []

@@ -551,14 +551,12 @@ class ConsumerOptions:
         observers: Sequence[Observer] = (),
         limits: Limits | None = None,
     ) -> Self:
-        """Return a copy of the consumer with these observers added.
+        """Return the consumer with these observers added, as a copy if that changes it.
 
         `routes` and `limits` apply only if the consumer has none of its own.
         """
-        others = (observer for observer in observers if observer not in self.observers)
-        return replace(
-            self,
-            routes=self.routes or routes,
-            limits=self.limits or limits,
-            observers=(*self.observers, *others),
-        )
+        others = [observer for observer in observers if observer not in self.observers]
+        routes, limits = self.routes or routes, self.limits or limits
+        if not others and routes is self.routes and limits is self.limits:
+            return self
+        return replace(self, routes=routes, limits=limits, observers=(*self.observers, *others))

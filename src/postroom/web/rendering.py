@@ -113,7 +113,7 @@ def _environment() -> Environment:
 
 
 def _visible(value: object) -> object:
-    if isinstance(value, str) and not hasattr(value, "__html__"):
+    if isinstance(value, str) and not hasattr(value, "__html__") and not value.isprintable():
         return _INVISIBLE.sub(lambda found: ascii(found[0])[1:-1], value)
     return "" if value is None else value
 

@@ -16,7 +16,7 @@ from postroom.checks import store as store_checks
 from postroom.checks import third_party
 from postroom.checks.finding import POSTROOM, Program, diagnosed
 from postroom.checks.finding import Finding as Finding  # noqa: PLC0414 - exported
-from postroom.checks.routes import RouteCheck, own_topology, unsent_rows
+from postroom.checks.routes import UNSENT, RouteCheck, own_topology, unsent_rows
 from postroom.checks.takeovers import takeover_warnings
 from postroom.connections.failures.outages import lock_timed_out, too_many_connections, wrong_server
 from postroom.consumer import Consumer
@@ -174,7 +174,7 @@ class Checker:
         self._findings: list[Finding] = []
         self._health: Sequence[StatusFinding] = ()
         self._routes_with_rows: Sequence[str] = ()
-        self._unsent_rows: Sequence[Entry] = ()
+        self._unsent_rows: list[Entry] = []
         self._cutoffs: Sequence[PruneCutoff] = ()
         self._clock = StoreClock()
         self._is_locked = False
@@ -331,10 +331,13 @@ class Checker:
             async with aclosing(reader):
                 status = (await reader.overview()).shared
             self._routes_with_rows = [route.name for route in status.routes]
-            routes = self._postroom.routes
             with suppress(StoreError):  # the checks of the store report it
-                with_rows = [route for route in routes if route.name in self._routes_with_rows]
-                self._unsent_rows = await unsent_rows(self._postroom.store, with_rows)
+                for rows in status.routes:
+                    if route := self._postroom.routes.named(rows.name):
+                        states = [state for state in UNSENT if rows.counts.get(state)]
+                        self._unsent_rows += await unsent_rows(
+                            self._postroom.store, [route], states
+                        )
                 async for finding in unsent_to_old_topics(self._sources, self._unsent_rows):
                     self._add(finding)
             self._health = [health for health in status.findings if health.severity == "problem"]

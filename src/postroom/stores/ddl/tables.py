@@ -41,7 +41,7 @@ class Step:
 @lru_cache(maxsize=128)
 def table_names(prefix: str = "postroom_") -> tuple[str, ...]:
     """Return the names of all tables, which are the same on every database."""
-    return tuple(expected_tables(load_migrations("postroom.stores.sqlite", prefix)))
+    return tuple(expected_tables(*load_migrations("postroom.stores.sqlite", prefix)))
 
 
 class Tables(ABC):

@@ -21,7 +21,7 @@ _FUNCTIONS = {
 
 async def find_drift(tx: Transaction, names: Names, version: int) -> list[Problem]:
     """Return how the database differs from what the migrations up to this version create."""
-    expected = expected_tables(migrations(Names(None, names.prefix))[:version])
+    expected = expected_tables(*migrations(Names(None, names.prefix))[:version])
     qualified = [names.qualified(name) for name in expected]
     found = dict(zip(expected, await _tables(tx, qualified), strict=True))
     problems = list(differences(expected, found, names.qualified))

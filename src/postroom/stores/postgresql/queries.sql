@@ -319,6 +319,11 @@ from unnest(cast(:route as text[]), cast(:number as smallint[]), cast(:epoch as 
 join postroom_lane as lane using (route, number, epoch)
 where lane.owner is not null;
 
+-- name: has-epoch-one
+select 1 from postroom_lane
+where route = cast(:route as text) and number = cast(:number as smallint)
+    and epoch = cast(:epoch as bigint) and owner is not null;
+
 -- name: has-row
 select 1 from postroom_outbox where id = cast(:id as text) and route = cast(:route as text);
 

@@ -74,6 +74,8 @@ def statement(
         # Forked processes draw the same numbers, so each adds its id.
         nonce = (_nonces.getrandbits(32) + os.getpid() if now is None else now) % _SECOND
         return Statement(sql[name], [{**row, "nonce": nonce, "now": now} for row in rows], name)
+    if name == "has-epoch" and len(rows) == 1:  # arrays take longer to encode and to plan
+        return Statement(sql["has-epoch-one"], rows, name)
     if name not in _MANY:
         return Statement(sql[name], [{**row, "now": now} for row in rows], name)
     if not rows:

@@ -1,8 +1,9 @@
 """Compare the tables in a database with those that the migrations create."""
 
 import re
-from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping
 from dataclasses import dataclass, field
+from functools import lru_cache
 from typing import NamedTuple
 
 from postroom.diagnostics import Problem
@@ -38,8 +39,9 @@ class Table:
     """The CREATE INDEX statement of each other valid index, by name."""
 
 
-def expected_tables(migrations: Iterable[Migration]) -> dict[str, Table]:
-    """Return the tables that these migrations create, by name."""
+@lru_cache(maxsize=8)
+def expected_tables(*migrations: Migration) -> Mapping[str, Table]:
+    """Return the tables that these migrations create, by name; the result is shared."""
     sql = re.sub(r"--.*", "", "\n".join(one.blocking_sql for one in migrations))
     members = [(name, one) for name, body in _TABLE.findall(sql) for one in _MEMBER.split(body)[1:]]
     tables = {name: Table() for name, _ in members}
@@ -80,9 +82,10 @@ def differences(
                     fix="drop it if it exists, delete duplicate rows, then run: "
                     f"create unique index {index} on {qualify(name)} {listed}",
                 )
-        shapes = [_shape(sql, table.columns) for sql in actual.indexes.values()]
+        columns = tuple(table.columns)
+        shapes = [_shape(sql, columns) for sql in actual.indexes.values()]
         for index, sql in table.indexes.items():
-            if _shape(sql, table.columns) not in shapes:
+            if _shape(sql, columns) not in shapes:
                 yield Problem(
                     problem=f"the index {index} is missing, invalid or changed, "
                     "so queries slow down as the table grows",
@@ -98,7 +101,8 @@ def _change(expected: Column, found: Column | None) -> str | None:
     return "has lost its default" if expected.has_default and not found.has_default else None
 
 
-def _shape(index: str, columns: Collection[str]) -> list[str]:
+@lru_cache(maxsize=128)
+def _shape(index: str, columns: tuple[str, ...]) -> list[str]:
     """Return an index's columns and literals in order: they survive the server's reformatting."""
     tokens = [token.strip('"') for token in _TOKEN.findall(index.lower())]
     return [

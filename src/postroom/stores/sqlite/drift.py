@@ -10,7 +10,7 @@ from postroom.stores.sqlite.session import Session
 
 def find_drift(session: Session, migrations: Sequence[Migration]) -> list[Problem]:
     """Return how the file differs from what the migrations create."""
-    expected = expected_tables(migrations)
+    expected = expected_tables(*migrations)
     with session.reading():
         return list(differences(expected, {name: _table(session, name) for name in expected}))
 
