@@ -1,4 +1,33 @@
-"""Run `python -m bench [SUITE ...]`; see docs/contributing/benchmarks.md."""
+"""Measure Postroom against its peers; docs/contributing/benchmarks.md has the method.
+
+suites:
+  consume           A backlog in RabbitMQ and Kafka becomes ORM rows, with Postroom and
+                    FastStream
+  end-to-end        The highest steady rate from one service's commit to another's, and the
+                    latency at half of it
+  steady            CPU time, latency and statements when idle and at 5, 20 and 200 messages a
+                    second; it skips MySQL and PgBouncer if they are not installed. Also the
+                    commits that wait for NOTIFY
+  steady-tasks      The same for async, sync and Django tasks, against Procrastinate and
+                    PgQueuer
+  memory            A worker's peak memory during 200,000 messages, with batch=100
+  memory-unbatched  The same without batches, in about twenty minutes
+  advice            Four backlogs before and after the change that status advises; it fails if
+                    the advice is wrong
+  tasks             A backlog of tasks, against Celery, Procrastinate and PgQueuer
+  relay             A backlog in the outbox, to four brokers
+  debezium          The same to Kafka, against Debezium
+  amqp-client       The CPU time of Postroom's AMQP client to publish and to consume a message,
+                    against aio-pika
+  put               A transaction with and without a message
+  embedded          The README's shop.py, on SQLite with the embedded broker
+  wide              Puts, backlogs, tests, webhooks, commands and console pages on SQLite,
+                    PostgreSQL and MySQL, each beside a baseline that its row names; the worst
+                    ratio comes first. About seven minutes
+  move              The time and memory of postroom move for 100,000 and a million ids
+  growth            The database's work for a message, at a usual size and at ten times that; it
+                    needs make servers
+"""
 
 import argparse
 import shutil
@@ -101,17 +130,18 @@ def _export_source(commit: str, directory: Path) -> Path:
 
 
 def _parse_arguments() -> argparse.Namespace:
-    parser = argparse.ArgumentParser(prog="python -m bench", description="Measure Postroom.")
+    parser = argparse.ArgumentParser(
+        "python -m bench", description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter
+    )
     add = parser.add_argument
-    names = ", ".join(SUITES)
-    add("suites", nargs="*", metavar="SUITE", help=f"{names} (default: {' '.join(_DEFAULT)})")
+    add("suites", nargs="*", metavar="SUITE", help=f"default: {' '.join(_DEFAULT)}")
     add("--rounds", type=int, metavar="N", help="how often each case runs")
     add("--only", action="append", default=[], metavar="TEXT", help="only cases with this text")
     add("--baseline", metavar="COMMIT", help="also run that commit, in most suites")
     add("--record", action="store_true", help="replace the suites' files in bench/results")
     arguments = parser.parse_args()
     if unknown := set(arguments.suites) - SUITES.keys():
-        parser.error(f"no suite is named {', '.join(unknown)}; there are {names}")
+        parser.error(f"no suite is named {', '.join(unknown)}; there are {', '.join(SUITES)}")
     if arguments.rounds is not None and arguments.rounds < 1:
         parser.error("--rounds must be at least 1")
     if arguments.record and arguments.only:

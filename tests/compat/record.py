@@ -2,8 +2,24 @@
 
     python tests/support/servers.py python -m tests.compat.record COMMIT NAME [PART ...]
 
-Writes tests/compat/releases/NAME. Needs git, pg_dump and all test servers.
+Writes tests/compat/releases/NAME.
 The part `manual` copies programs from the release's pages; all other parts record stored data.
+
+1. Add the release's new formats in `tests/compat/`: rows to `data.py` or `reserved_rows.py`, and
+   brokers to `wire.py`, `wire_fields.py`, `partitions.py` and `broker_gaps.py`. Another stored
+   format gets a module like `claims.py` (rows in each database) or `archive.py` (files), a part
+   in `record.py`, a line in the list below, and tests that read and write it. Add new guides to
+   `programs.py`.
+2. Run this module with the release's commit and version. It needs git, all test servers, and a
+   `pg_dump` at least as new as the oldest PostgreSQL server. Names of parts after the version,
+   such as `manual`, record only those. Record before you raise the version in `pyproject.toml`
+   and reinstall, because heartbeats take the version from the installed package.
+3. Check that the files have no host name or path of your machine; MySQL's dumps have text in hex.
+   The recorder replaces the checkout's path in stored tracebacks with `/app`, and the host name
+   with `host`.
+4. Delete `programs` and `json-keys.json` of the previous release, and keep its other files.
+5. Commit the new directory, which the tests pick up automatically, and add the release to the
+   table of formats in docs/reference/compatibility.md.
 
 These formats are frozen beside the schemas, each since the release that first wrote it:
 

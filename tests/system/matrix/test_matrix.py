@@ -1,7 +1,6 @@
 """One effect each, whatever happens, on each kind of database and broker.
 
-Real consumers in processes of their own. What the pairs are tried with is on the page
-`docs/contributing/testing.md`.
+Real consumers in processes of their own, on the pairs that the tests name, and on no others.
 """
 
 import signal
