@@ -352,7 +352,7 @@ async def test_the_old_owner_starts_no_record_of_a_moved_partition(
     async def worker(name):
         async with postroom.Postroom.from_engine(engine, broker=kafka_client()) as app:
             await app.store.migrate()
-            consumer = app.consumer("billing")
+            consumer = app.consumer("billing", concurrency=2)
 
             @consumer.on("shop.order-placed", topic=topic, inbox=False)
             async def handle(_payload, context):
