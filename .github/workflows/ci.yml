@@ -163,7 +163,8 @@ jobs:
       - run: python -m pip install --constraint requirements/pins.txt ".[servicebus]" pytest pytest-asyncio
       - name: Wait for the emulator
         run: curl --fail --retry 36 --retry-delay 5 --retry-all-errors http://127.0.0.1:5300/health
-      - run: python -m pytest --tb=short --pyargs postroom.testing.conformance.own_namespace
+      # The test of many topics needs more connections than the emulator allows.
+      - run: python -m pytest --tb=short --pyargs postroom.testing.conformance.own_namespace -k "not many_topics"
         working-directory: ${{ runner.temp }}
         env:
           # The emulator's key is fixed. It allows 10 connections, and each open session needs one.

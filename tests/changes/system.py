@@ -191,7 +191,7 @@ class System:
                 self.run(f"postroom --app {name}:app dead replay")
         if resend:
             due = set(self.producer.ledger)
-            self.until(lambda: due <= set(self.effects()), required=False)
+            self._await_effects(due, self.effects)
             assert not (lost := due - set(self.effects())), (
                 f"lost: {lost}"
             )  # a replay would hide it
@@ -204,7 +204,7 @@ class System:
         """Require that these consumers together have handled each message of these kinds once."""
         ledger = [message for message in self.producer.ledger if message[0] in kinds]
         effects = partial(self.effects, *consumers, database=database)
-        self.until(lambda: set(effects()) >= set(ledger), required=False)
+        self._await_effects(set(ledger), effects)
         faults = traffic.faults(ledger, effects(), order=order)
         assert not faults, faults
 
@@ -218,6 +218,13 @@ class System:
         databases = [database] if database else self._databases()
         rows = sorted(row for each in databases for row in query(each, select))
         return [row[2:] for row in rows if not consumers or row[1] in consumers]
+
+    def _await_effects(self, due, effects):
+        """Wait for as long as missing effects keep arriving, which a busy machine slows down."""
+        while lacking := due - set(effects()):
+            self.until(lambda: due <= set(effects()), required=False)
+            if lacking.isdisjoint(effects()):
+                return
 
     def until(self, holds, *, required=True):
         deadline = time.monotonic() + _TIMEOUT

@@ -31,6 +31,7 @@ secret = encrypted({"old": b"1" * 32, "new": b"2" * 32}, current=os.environ.get(
 app = Postroom.from_url(os.environ["DATABASE_URL"], broker=os.environ["BROKER_URL"])
 archive = app.consumer(
     "archive",
+    on_dead="continue",
     errors={CircuitOpen: "pause", UnknownKey: "retry", DownloadTooSlow: "retry"},
     retry=RetryPolicy(max_attempts=2, backoff=Backoff(initial=timedelta(milliseconds=50))),
 )

@@ -2,6 +2,7 @@
 
 import os
 import re
+import shlex
 import subprocess
 import sys
 from pathlib import Path
@@ -60,11 +61,12 @@ async def test_the_steps_of_the_manual(emulator, options):
 
 
 @pytest.mark.soak
+@pytest.mark.partners
 @pytest.mark.server
 @pytest.mark.timeout(3600)
 def test_the_job_of_the_workflow(emulator, tmp_path):
     job = WORKFLOW.partition("\n  service-bus:")[2]
-    arguments = re.search(r"run: python (-m pytest .*)", job)[1].split()
+    arguments = shlex.split(re.search(r"run: python (-m pytest .*)", job)[1])
     url = emulator.at_own_ports(re.search(r"POSTROOM_TEST_BROKER: (.*)", job)[1])
 
     ended = subprocess.run(

@@ -35,7 +35,7 @@ def restart(server, **settings):
 
 def watch(store, warnings):
     observers = Observers([warnings.append])
-    return ServerWatch(store, observers, lease=timedelta(seconds=1), consumer="billing", pause=True)
+    return ServerWatch(store, observers, lease=timedelta(seconds=1), consumer="billing")
 
 
 async def test_a_new_id_and_a_reader_are_no_failover_but_a_promotion_is(flavour):

@@ -179,7 +179,7 @@ def test_dev_restarts_gracefully_and_keeps_its_console(python, service, folder):
 
 @pytest.mark.parametrize("client", ["mysql"])
 def test_a_store_from_the_settings_gets_a_loop_for_its_client(python, folder, database_url):
-    (folder / "postroom.toml").write_text(f"store = '{database_url}'")
+    (folder / "postroom.toml").write_text(f"store = '{database_url}'\nbroker = 'sqlite:///b.db'")
     python("-m", "postroom", "init").finish()
 
     assert "0 sent" in python("-m", "postroom", "run", "--until-empty").finish()
