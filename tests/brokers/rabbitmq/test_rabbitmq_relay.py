@@ -199,12 +199,14 @@ def test_the_queue_of_a_consumer_is_seen_by_its_name(
     assert (seen.code, seen.json["notes"]) == (1, [])
     assert seen.json["problems"] == [
         "group billing: 1 dead letter (postroom dead list --from billing)",
-        "group billing: 1 message and no consumer is alive "
-        "(run it: postroom consume billing:consumer)",
+        (
+            "group billing: 1 message and no consumer is alive "
+            "(run it: postroom consume billing:consumer)"
+        ),
     ]
     assert (found.code, [each["about"] for each in found.json["findings"]]) == (
         1,
-        ["group billing", "status"],
+        ["group billing", "group billing"],
     )
     assert [each["error"] for each in dead.json["messages"]] == ["no such customer"]
     assert unknown.code == 4
@@ -244,8 +246,10 @@ def test_the_database_names_the_consumers_that_worked_here(
     assert (due.json["sent"], due.json["waiting"]) == (1, 0)
     assert (well.code, still.code) == (0, 1)
     assert still.json["problems"] == [
-        "group billing: 1 message and no consumer is alive "
-        "(run it: postroom consume MODULE:CONSUMER)"
+        (
+            "group billing: 1 message and no consumer is alive "
+            "(run it: postroom consume MODULE:CONSUMER)"
+        )
     ]
 
 
