@@ -8,7 +8,6 @@ import json
 from collections.abc import Iterable, Mapping
 from dataclasses import fields, replace
 from datetime import datetime, timedelta
-from functools import cache
 from typing import Any
 
 from postroom.store.workers import (
@@ -29,6 +28,9 @@ _LISTS: Mapping[str, type] = {
     "rules": RuleStats,
     "pausing": PausingMessage,
 }
+_FIELDS: Mapping[type, list[str]] = {
+    kind: [field.name for field in fields(kind)] for kind in (Worker, *_LISTS.values())
+}
 
 
 def encode(worker: Worker) -> str:
@@ -37,7 +39,7 @@ def encode(worker: Worker) -> str:
     def convert(value: Any) -> object:
         if isinstance(value, datetime):
             return round((worker.seen_at - value).total_seconds(), 3)
-        return {name: getattr(value, name) for name in _field_names(type(value))}
+        return {name: getattr(value, name) for name in _FIELDS[type(value)]}
 
     return json.dumps(worker, default=convert, separators=(",", ":"))
 
@@ -68,14 +70,9 @@ def lost_with_key(workers: Iterable[Worker], key: str) -> list[str]:
     ]
 
 
-@cache
-def _field_names(kind: Any) -> tuple[str, ...]:
-    return tuple(field.name for field in fields(kind))
-
-
 def _build[T](kind: type[T], members: Mapping[str, Any], seen_at: datetime) -> T:
     values: dict[str, Any] = {}
-    for name in members.keys() & _field_names(kind):
+    for name in members.keys() & _FIELDS[kind]:
         value = members[name]
         if name in _LISTS:
             value = tuple(_build(_LISTS[name], item, seen_at) for item in value)
