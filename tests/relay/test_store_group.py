@@ -279,7 +279,9 @@ async def test_frequent_commits_without_puts_cause_few_reads(tmp_path):
     assert pauses[20] - pauses[0] > 0.05
 
 
-async def test_a_change_amid_frequent_commits_is_found_by_one_late_read(tmp_path):
+async def test_a_change_amid_frequent_commits_is_found_by_one_late_read(tmp_path, monkeypatch):
+    monkeypatch.setattr(store_group, "_FREQUENT", 60)  # however slowly the machine reads
+    monkeypatch.setattr(store_group, "_LONGEST_PAUSE", 0.005)
     store = open_store(url := f"sqlite:///{tmp_path}/shop.db")
     engine = sa.create_engine(url)
     async with AsyncExitStack() as stack:
