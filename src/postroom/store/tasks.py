@@ -29,10 +29,10 @@ class ScheduleRecord:
     next_tick: datetime | None = None
     """None if the running processes no longer declare the task."""
     revision: int = 0
-    """Names the stored state from which this record was read; 0 if it is new."""
+    """The stored revision when this record was read, for compare-and-set; 0 if it is new."""
 
     def next_revision(self) -> int:
-        """Return a revision for a change: a counter would repeat those that a failover has lost."""
+        """Return 1 for a new record, or else a random number: a failover can set a counter back."""
         return 2 + randbits(62) if self.revision else 1
 
 

@@ -107,7 +107,7 @@ class BacklogMove:
                 await broker.discard_dead(group, [letter.position for letter in letters])
 
     async def _store(self, side: Side, rows: Sequence[Kept]) -> None:
-        """The old consumer's rows keep their lanes when they pass to the new one."""
+        """Store the rows; keyless ones share a lane if this consumer or the new one orders them."""
         for consumer in (side.consumer, self.plan.new.consumer):
             rows = with_lanes(consumer, rows)
         await side.tables.store_messages(side.name, rows)

@@ -77,7 +77,12 @@ class RepairPlan(Plan):
         missing.remove_due_before(await histories[0].pruned_before(self.sources, consumer))
         missing.remove_expired(to_micros(now))
         for page in missing.pages(_BATCH):
-            rows = [await _row(store, consumer, message) for message in await self._messages(page)]
+            rows = [
+                Kept(
+                    consumer.name, message, attempts=await _past_attempts(store, consumer, message)
+                )
+                for message in await self._messages(page)
+            ]
             yield await store.redeliver(consumer.name, with_lanes(consumer, rows), actor=actor)
         await Ledger(outbox, store, consumer.name).forget_arrived(complete=True)
         await Account(self.sources, consumer, histories, now).warn_of_new_arrivals(missing)
@@ -100,11 +105,12 @@ class RepairPlan(Plan):
         return event_of(message, route.cloudevents) if route and route.cloudevents else message
 
 
-async def _row(store: Store, consumer: Consumer, message: Message) -> Kept:
-    """Continue the count of attempts that a broker has lost with the message's retry."""
-    failures = await store.failures(message.id) if consumer.mode == "broker" else ()
-    own = [each.attempt for each in failures if each.route == inbox_route(consumer.name)]
-    return Kept(consumer.name, message, attempts=(own and own[-1]) or 0)
+async def _past_attempts(store: Store, consumer: Consumer, message: Message) -> int:
+    """Return the attempts that failed before the loss; in the mode `broker`, no row counts them."""
+    if consumer.mode != "broker":
+        return 0
+    route, failures = inbox_route(consumer.name), await store.failures(message.id)
+    return next((each.attempt or 0 for each in reversed(failures) if each.route == route), 0)
 
 
 async def plan_repair(report: Reconciliation, _limit: int) -> RepairPlan:
