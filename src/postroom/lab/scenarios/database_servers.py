@@ -173,7 +173,7 @@ async def held_snapshot(harness: Harness) -> None:
         other.rows("SET TRANSACTION ISOLATION LEVEL REPEATABLE READ")
         ((before,),) = other.rows("SELECT count(*) FROM orders")
         killed = harness.start("relay", "killed relay", point=KillPoint(event="Published", nth=3))
-        services = await open_shop(harness, per_second=40)
+        services = await open_shop(harness)
         await harness.wait_exited(killed)
         await harness.wait_for_effects(400, seconds=60)
         await harness.stop(*services)
@@ -193,7 +193,7 @@ async def late_commit(harness: Harness) -> None:
         for number in range(_LATE):
             late.rows("INSERT INTO customers (name, orders) VALUES (?, 0)", f"late-{number}")
             shop.place_order(late, f"late-{number}", amount=1)
-        services = await open_shop(harness, per_second=40)
+        services = await open_shop(harness)
         await harness.wait_for_effects(400, seconds=60)
         await harness.stop(*services)
         await harness.drain()
@@ -232,7 +232,7 @@ async def _work_through_pooler(harness: Harness) -> None:
     relay = harness.start("relay", point=KillPoint(event="Published", nth=5))
     other = harness.start("relay")
     consumers = harness.start_consumers(2)
-    services = [harness.start("orders", per_second=30) for _ in range(3)]
+    services = [harness.start("orders", per_second=10) for _ in range(3)]
     await harness.wait_for_effects(20)
     consumers[0].kill()
     await harness.wait_exited(relay, consumers[0])

@@ -22,16 +22,19 @@ DATABASE_OUTAGE = {"relay": "StoreLost", "consumer": "ConsumerPaused", "orders":
 """The event that each role logs when its database is unavailable."""
 
 
-async def open_shop(harness: Harness, *, per_second: float = _PER_SECOND) -> Sequence[Process]:
+async def open_shop(
+    harness: Harness, *, per_second: float = _PER_SECOND, orders: int = 0
+) -> Sequence[Process]:
     """Start two relays, both consumers and three order services; return the services.
 
     The default rate is low enough for consumers on a busy machine to keep up, so that scenarios
-    measure recovery time and not how fast a backlog drains.
+    measure recovery time and not how fast a backlog drains. At a higher rate, `orders` limits each
+    service, and so the backlog.
     """
     for _ in range(2):
         harness.start("relay")
     harness.start_consumers()
-    services = [harness.start("orders", per_second=per_second) for _ in range(3)]
+    services = [harness.start("orders", per_second=per_second, orders=orders) for _ in range(3)]
     await harness.wait_for_effects(10)
     return services
 
