@@ -1,6 +1,7 @@
 """Run scenarios, a few at a time, each in its own shop."""
 
 import asyncio
+import os
 import time
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import closing
@@ -37,8 +38,8 @@ _NEEDS = {
     "own-mariadb": "MariaDB started by the lab",
     "own-mysql": "MySQL or MariaDB started by the lab",
 }
-CONCURRENCY = 3
-"""The number of concurrent scenarios. They mostly wait for leases to expire."""
+CONCURRENCY = min(3, os.process_cpu_count() or 1)
+"""The number of concurrent scenarios. On a slow machine, each needs a core for its deadlines."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

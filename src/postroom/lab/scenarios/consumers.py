@@ -97,7 +97,7 @@ def _dropped(consumers: Sequence[Process]) -> Counter[tuple[str, str]]:
     )
 
 
-@SCENARIOS.add("poison")
+@SCENARIOS.add("poison", timed=True)
 async def poison(harness: Harness) -> None:
     """Three orders always fail and become dead letters without delaying others."""
     poisoned = {harness.place_order(number, note=shop.POISON) for number in range(3)}
