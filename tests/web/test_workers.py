@@ -1,7 +1,7 @@
 """The page of the workers, and cancelling from the console, with a real worker."""
 
 import asyncio
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, nullcontext
 from types import SimpleNamespace
 
 import pytest
@@ -22,7 +22,7 @@ CARD = "4242-4242"
 
 
 @asynccontextmanager
-async def working(monkeypatch):
+async def working(monkeypatch, beside=nullcontext):
     """Yield an application with a running sensitive task, one behind it, and two that failed."""
     monkeypatch.setattr(running, "LONG", 0.05)
     monkeypatch.setattr(heartbeat, "_ACTIVE", 0.05)
@@ -49,7 +49,8 @@ async def working(monkeypatch):
         recorded = [await store.failures(stats.last_failed_id) for stats in failed]
         return len(failed) == 2 and all(recorded) and workers[0].running
 
-    async with app, app.running_consumer(consumer):
+    # A cancelled attempt waits for the programs that began during it, such as a browser.
+    async with app, beside(app) as app.page, app.running_consumer(consumer):
         with store.begin() as transaction:
             (long,) = charge.using(key=MARKUP).defer(transaction, CARD)
             mail.using(key=MARKUP).defer(transaction)
@@ -105,10 +106,11 @@ async def test_the_pages_in_a_browser(monkeypatch, tmp_path):
         await expect(page.locator("main img")).to_have_count(0)
         assert await page.evaluate("document.documentElement.scrollWidth <= innerWidth")
 
-    async with (
-        working(monkeypatch) as app,
-        browsing(SimpleNamespace(postroom=app, consumers=app.consumers)) as page,
-    ):
+    def browser(app):
+        return browsing(SimpleNamespace(postroom=app, consumers=app.consumers))
+
+    async with working(monkeypatch, browser) as app:
+        page = app.page
         delivery = Message(id=f"id {MARKUP}", type=MARKUP, payload=b"")
         attempt = attempt_at(await app.store.now(), delivery, limit=1)
         await record(app.store, attempt, consumer="billing")
