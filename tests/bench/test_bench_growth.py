@@ -23,7 +23,7 @@ JUDGED = {"PostgreSQL": "buffers", "MySQL": "rows"}
 MAX_RATIO = 1.6
 
 
-@pytest.fixture(scope="module", params=JUDGED)
+@pytest.fixture(scope="module", params=JUDGED, ids=str.lower)
 def server(request, tmp_path_factory):
     """A server of its own, because its counters include every client."""
     try:

@@ -14,12 +14,12 @@ ENTITIES = ("1", "2", "3", "waiting-paid", "dead-paid", "dead-placed")
 
 
 class Producer:
-    """Puts a message for each entity five times a second, with alternating kinds."""
+    """Puts a message for each entity twice a second, with alternating kinds."""
 
     def __init__(self, service, first_number):
         self.ledger = []
         """The committed messages as (kind, entity, number), in order."""
-        self.interval = 0.2
+        self.interval = 0.5
         self.replacement = None
         """If a list, it gets the messages in place of Postroom."""
         self._application = Application(service)

@@ -20,7 +20,7 @@ import pytest
 _MARKERS = (
     "soak_cases(*selectors): the selected cases run in `make soak`",
     "soak_except(*selectors): all but the selected cases run in `make soak`",
-    "partners: repeats a soak case with another partner; runs in `make matrix ONLY=partners`",
+    "partners: repeats a soak case with another partner or seed; `make matrix` runs it",
     "every_partner: `make soak` runs its cases with all partners",
 )
 _PARTNER = re.compile(

@@ -37,9 +37,11 @@ SEEDS = {
     "sqlite-sns": 16,
 }
 CASES = [
-    pytest.param(*pair.values, seed, id=f"{pair.id}-{seed}", marks=pair.marks)
+    pytest.param(*pair.values, seed, id=f"{pair.id}-{seed}", marks=[*pair.marks, tier])
     for pair in pairs(*SEEDS)
     for seed in range(SEEDS[pair.id])
+    # `make soak` has one rename and one merge for each broker.
+    for tier in [pytest.mark.every_partner if seed < 2 else pytest.mark.partners]
 ]
 BROKERS = ("rabbitmq", "kafka", "nats", "redis", "servicebus", "sqs")
 RABBITMQ_OPTIONS = ("", "", "?partitions=3", "?queue_type=classic", "?declare=true")
