@@ -26,28 +26,7 @@ from postroom.stores.sqlite import SqliteStore
 from tests.support import mysql, postgresql, servers
 from tests.sweep.faults import KINDS
 
-_TABLES = (
-    "outbox",
-    "inbox",
-    "lane",
-    "relay",
-    "start",
-    "version",
-    "audit",
-    "failure",
-    "position",
-    "server",
-    "unique",
-    "schedule",
-    "worker",
-    "cancel",
-    "debounce",
-)
-_EMPTY = [
-    f"delete from postroom_{table}"  # noqa: S608
-    for table in _TABLES
-    if f"postroom_{table}" in table_names()  # the simulation also runs on older releases
-]
+_EMPTY = [f"delete from {table}" for table in table_names() if table != "postroom_schema"]  # noqa: S608
 _POSTGRESQL_ERRORS = {
     kind: partial(psycopg.errors.lookup(code), f"injected {kind}")
     for kind, code in zip(KINDS, ("08006", "57014", "40P01", "42501"), strict=True)

@@ -86,7 +86,7 @@ def _check(backend, seed, options):
     if not (options.keep_going or options.trace):
         kind = min(problems)
         numbers = shrink(numbers, lambda rest: kind in problems_of(rest))
-        problems = problems_of(numbers)
+        problems = problems_of(numbers) or {**problems, "": "not repeatable"}
     print(f"seed {seed}: {'; '.join(problems.values())}", flush=True)
     if not options.keep_going:
         print(plan, *(steps[number] for number in numbers), sep="\n")
