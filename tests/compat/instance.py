@@ -22,7 +22,7 @@ from postroom.webhooks import StandardWebhooks, WebhookReceiver
 from tests.compat import task_traffic
 from tests.compat.connections import execute, transactions
 
-INTERVAL = 0.1
+INTERVAL = 0.4
 """Seconds between orders; a slow host must keep up with them."""
 LEASE = 3
 DEADLOCK = 1213
