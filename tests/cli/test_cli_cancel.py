@@ -31,7 +31,8 @@ def heartbeat(database, message_id, consumer="billing", **fields):
         try:
             message = Message(id=message_id, type="shop.order-placed", key="k", payload=b"")
             attempt = attempt_at(await store.now(), message, **fields)
-            return list((await record(store, attempt, consumer=consumer)).values())
+            await record(store, attempt, consumer=consumer)
+            return list((await store.cancellations(consumer)).values())
         finally:
             await store.close()
 

@@ -5,7 +5,6 @@ import pytest
 from postroom import Query
 from postroom.errors import InvalidOperation
 from postroom.operations import Operations, Selection
-from postroom.store.workers import fingerprint
 from tests.compat import data, databases, running
 from tests.compat.cases import assert_written_as_released, each_database
 from tests.compat.data import START, name_of
@@ -26,7 +25,7 @@ async def database(release, server):
 
 @each_release_with_older_in_soak("sqlite-running.sql")
 @pytest.mark.soak_except("sqlite")  # the last test checks the form on each database
-async def test_released_heartbeats_and_requests_to_cancel_are_read(database):
+async def test_released_heartbeats_are_read(database):
     busy, stopped = running.workers()
     operations = Operations(database.application())
 
@@ -36,7 +35,8 @@ async def test_released_heartbeats_and_requests_to_cancel_are_read(database):
     selection = Selection(consumer="billing", ids=[LONG.id])
     with pytest.raises(InvalidOperation, match="is running"):
         await operations.discard_waiting(selection).apply(actor="Zoë")
-    assert await database.store.record_worker(busy, forget=()) == {fingerprint(LONG.id): "Zoë"}
+    # Its request names a process of that release, which has stopped before the migration.
+    assert await database.store.cancellations("billing") == {}
 
 
 @each_release_with_older_in_soak("sqlite-running.sql")

@@ -17,6 +17,7 @@ from postroom.observe.health import Health
 from postroom.policies.route import Route, Routes
 from postroom.store import inbox_route
 from postroom.store.lane import lane_of
+from postroom.store.reserved_ids import all_workers
 from postroom.store.statement import Statement
 from tests.consumer.conftest import SHORT, OrderPlaced, _message, numbers
 from tests.consumer.mysql import mysql_billing
@@ -31,6 +32,7 @@ ENDLESS = Statement(
     "with recursive n(i) as (select 1 union all select i + 1 from n) select count(*) from n", [{}]
 )
 LATE = Statement("insert into effect (consumer, customer, number) values ('billing', 'x', 0)", [{}])
+ALL_WORKERS = all_workers("billing")
 TIMEOUT = timedelta(milliseconds=500)
 BROKERS = [
     pytest.param(kind, *one.values, marks=one.marks, id=one.id)
@@ -200,7 +202,7 @@ async def test_a_cancelled_delivery_does_not_run_in_the_peer_that_waits_for_its_
             await until(lambda: any(billing.query("select 1 from pg_locks where not granted")))
             await until(lambda: billing.count(events.Subscribed) == 2)
             (worker,) = await until(lambda: busy_workers(store))
-            await store.request_cancel(worker.name, worker.running[0].message_id, actor="ann")
+            await store.request_cancel(ALL_WORKERS, worker.running[0].message_id, actor="ann")
             await old
             assert await until(billing.effects) == [("ann", 1)]
 
@@ -222,7 +224,7 @@ async def test_a_delivery_that_was_cancelled_during_a_stop_does_not_run_in_the_n
         stop.set()
         await asyncio.sleep(4)  # its subscription ends after three seconds
         (worker,) = (worker for worker in await store.workers() if worker.running)
-        await store.request_cancel(worker.name, worker.running[0].message_id, actor="ann")
+        await store.request_cancel(ALL_WORKERS, worker.running[0].message_id, actor="ann")
         await old
         hang.release.set()
         async with running(consumer, billing.broker):

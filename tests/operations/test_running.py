@@ -326,7 +326,7 @@ async def test_a_consumer_with_its_own_database(app, clock):
     assert [entry.action for entry in await own.audit(limit=9)] == ["cancel"]
 
 
-@pytest.mark.parametrize("outcome", ["succeeded", "failed", "interrupted", "lost"])
+@pytest.mark.parametrize("outcome", ["succeeded", "lost"])
 async def test_cancel_says_what_happened_first(app, clock, outcome):
     attempt = await start(app, "k")
     earlier = finished(attempt, "failed", clock.now() - MINUTE)
@@ -344,12 +344,13 @@ async def test_cancel_says_what_happened_first(app, clock, outcome):
     assert f"export (m0) {said} " in result.text
 
 
-async def test_a_late_heartbeat_without_the_attempt_is_no_result(app):
-    await start(app, "k")
+@pytest.mark.parametrize("outcomes", [[], ["failed"], ["interrupted"]])
+async def test_an_unconfirmed_end_without_success_is_no_result(app, clock, outcomes):
+    attempt = await start(app, "k")
     waiting = Operations(app).cancel("m0", actor="ann", timeout=timedelta(seconds=0.2))
     cancelling = asyncio.create_task(waiting)
     await until(lambda: app.store.audit(limit=1))
-    await record(app.store)
+    await record(app.store, finished=[finished(attempt, each, clock.now()) for each in outcomes])
 
     assert (await cancelling).outcome == "requested"
 
@@ -404,7 +405,7 @@ async def test_cancel_does_not_choose_between_consumers(app):
     result = await operations.cancel("m0", actor="ann", consumer="billing", timeout=timedelta(0))
 
     assert result.attempt.worker == "other"
-    assert await record(app.store, attempt) == {}
+    assert await app.store.cancellations("tasks") == {}
 
 
 async def test_the_backlog_by_type_is_bounded(app, monkeypatch):

@@ -36,7 +36,7 @@ def finished(attempt, outcome, at):
 
 
 async def record(store, *attempts, **fields):
-    """Record a heartbeat that is valid for a minute; return its requests to cancel."""
+    """Record a heartbeat that is valid for a minute."""
     now = await store.now()
     defaults = {"name": "w", "consumer": "tasks", "state": "running", "concurrency": 8}
     defaults["started_at"] = now
@@ -49,4 +49,4 @@ async def record(store, *attempts, **fields):
         running=attempts,
         **defaults | fields,
     )
-    return await store.record_worker(worker, forget=())
+    await store.record_worker(worker, forget=())

@@ -27,7 +27,7 @@ from postroom.operations import Operations
 from postroom.process import replacement
 from postroom.store import Kept
 from postroom.store.lane import lane_of
-from postroom.store.reserved_ids import notes_id
+from postroom.store.reserved_ids import all_workers, notes_id
 from postroom.store.waits import running_in
 from postroom.store.workers import HandOver, fingerprint
 from postroom.stores.memory import MemoryStore
@@ -51,8 +51,8 @@ async def test_a_long_call_is_seen_and_cancelled_and_its_key_continues(jobs, kin
         with app.begin() as session:
             (message,) = app.long.using(key="k").defer(session, "long")
             app.quick.using(key="k").defer(session, "next")
-        worker, attempt = await recorded(app)
-        await app.store.request_cancel(worker.name, message.id, actor="ann")
+        _, attempt = await recorded(app)
+        await app.store.request_cancel(all_workers("tasks"), message.id, actor="ann")
         await until(lambda: jobs.names() == ["long", "next"])
         (dead,) = await rows(app, State.DEAD)
         assert effects(app) == 0

@@ -1,4 +1,4 @@
-"""Record a consumer's process, its long attempts and its counts, and read requests to cancel.
+"""Record a consumer's process, its long attempts and its counts.
 
 Quick attempts are only counted in memory. A heartbeat's errors never reach the consumer: without
 it, peers wait for locks instead (see `PeerHeartbeats`), and `cancel` gets no confirmation.
@@ -197,7 +197,7 @@ class Heartbeat:
                 forget = await self._ended_workers() if state == "running" and not attempts else []
                 self._stats.has_changed = self._skips.has_changed = False
                 worker = self._report(state, attempts, interval)
-                requests = await self._store.record_worker(worker, forget=forget)
+                await self._store.record_worker(worker, forget=forget)
         except Exception as error:
             self._note_failure(error)
             if attempts and self._has_server and isinstance(error, TimeoutError):
@@ -205,7 +205,6 @@ class Heartbeat:
             return
         self._has_failed = False
         self._timeouts = 0
-        self._cancellations.apply(requests)
 
     def _note_failure(self, error: Exception) -> None:
         self._has_failed = True

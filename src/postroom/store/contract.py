@@ -665,11 +665,10 @@ class Consuming(Protocol):
 
     # Workers
 
-    async def record_worker(self, worker: Worker, *, forget: Collection[str]) -> Mapping[str, str]:
+    async def record_worker(self, worker: Worker, *, forget: Collection[str]) -> None:
         """Write a heartbeat, and delete the named workers.
 
-        Returns who has cancelled its running attempts, by `fingerprint`. The store shifts the
-        worker's times so that `seen_at` is its own time.
+        The store shifts the worker's times so that `seen_at` is its own time.
         """
         ...
 
@@ -691,7 +690,7 @@ class Consuming(Protocol):
     # Cancellations
 
     async def request_cancel(self, worker: str, message_id: str, *, actor: str) -> None:
-        """Ask a worker to cancel its attempt; the request lapses if that has already ended."""
+        """Record a cancellation for the workers that `all_workers` names, until it is cleared."""
         ...
 
     async def cancellations(self, consumer: str) -> Mapping[str, str]:

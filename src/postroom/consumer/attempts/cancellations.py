@@ -102,7 +102,3 @@ class Cancellations:
             self._stopper.cancel({name: self._actors[name] for name in due})
             self._known_at_last_tick = set(self._actors)
             await asyncio.sleep(running.tick if self._actors else aligned(running.tick))
-
-    def apply(self, requests: Mapping[str, str]) -> None:
-        """Interrupt attempts for requests to this worker."""
-        self._stopper.cancel(requests)

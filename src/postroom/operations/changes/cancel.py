@@ -148,8 +148,6 @@ class _Request:
         if self.row is not None and _is_delayed_call(self.row):
             await store.unschedule(self.row.seq)
         await store.request_cancel(all_workers(self.consumer), self.message_id, actor=actor)
-        if self.worker is not None and self.worker.cancellations is None:
-            await store.request_cancel(self.worker.name, self.message_id, actor=actor)
 
     async def outcome(self) -> CancelOutcome:
         """Read how far the cancellation has come."""
@@ -163,8 +161,8 @@ class _Request:
         is_running = any(each.message_id == self.message_id for each in running_messages(workers))
         if (recorded := await self._recorded_outcome()) is not None and not is_running:
             return recorded
-        if (reported := self._reported_outcome(workers)) is not None:
-            return reported
+        if self._has_reported_success(workers):
+            return "succeeded"
         for worker in sorted(workers, key=lambda worker: name not in worker.cancelling):
             if (pending := self._pending_at(worker)) is not None:
                 self.process = f"pid {worker.pid} on {worker.host}"
@@ -183,19 +181,19 @@ class _Request:
             return None
         return "cancelled" if row.wait_reason == "cancelled" else "failed"
 
-    def _reported_outcome(self, workers: Sequence[Worker]) -> CancelOutcome | None:
-        """Return a success in the heartbeats, or any outcome if no cancellation is kept."""
+    def _has_reported_success(self, workers: Sequence[Worker]) -> bool:
+        """Return whether a heartbeat says that the attempt succeeded."""
         if self.attempt is None or self.worker is None:
-            return None
+            return False
         # Times shift a little between heartbeats; an earlier attempt ended well before this.
         midpoint = self.attempt.started_at + (self.worker.seen_at - self.attempt.started_at) / 2
-        for worker in workers:
-            for ended in worker.finished:
-                is_final = ended.outcome == "succeeded" or worker.cancellations is None
-                is_ours = ended.fingerprint == fingerprint(self.message_id)
-                if is_final and is_ours and ended.finished_at > midpoint:
-                    return ended.outcome
-        return None
+        name = fingerprint(self.message_id)
+        return any(
+            (ended.fingerprint, ended.outcome) == (name, "succeeded")
+            and ended.finished_at > midpoint
+            for worker in workers
+            for ended in worker.finished
+        )
 
     def _pending_at(self, worker: Worker) -> CancelOutcome | None:
         """Return why the worker could still commit the message; None if it cannot."""

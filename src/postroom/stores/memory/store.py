@@ -735,19 +735,13 @@ class MemoryStore(MemoryBrowsing):
 
     # Workers
 
-    async def record_worker(self, worker: Worker, *, forget: Collection[str]) -> Mapping[str, str]:
-        """Write a heartbeat and delete the named workers; return who has cancelled its attempts."""
-        running = {fingerprint(attempt.message_id) for attempt in worker.running}
+    async def record_worker(self, worker: Worker, *, forget: Collection[str]) -> None:
+        """Write a heartbeat, and delete the named workers."""
         tables = self._tables
         with self._mutex:
             tables.workers[worker.name] = worker_records.encode(worker), self._clock.now()
             for name in forget:
                 tables.workers.pop(name, None)
-                tables.cancels.pop(name, None)
-            requests = tables.cancels.get(worker.name, {})
-            current = {attempt: requests[attempt] for attempt in requests if attempt in running}
-            tables.cancels[worker.name] = current
-            return dict(current)
 
     async def workers(self) -> Sequence[Worker]:
         """Return the workers by consumer and name."""
@@ -755,7 +749,7 @@ class MemoryStore(MemoryBrowsing):
             return worker_records.decode_all(self._tables.workers.values(), self._clock.now())
 
     async def request_cancel(self, worker: str, message_id: str, *, actor: str) -> None:
-        """Ask a worker to cancel its attempt."""
+        """Record a cancellation for the workers that `all_workers` names."""
         with self._mutex:
             self._tables.cancels.setdefault(worker, {}).setdefault(fingerprint(message_id), actor)
 

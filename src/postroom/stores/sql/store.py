@@ -751,9 +751,9 @@ class SqlStore(SqlWriter):
 
     # Workers
 
-    async def record_worker(self, worker: Worker, *, forget: Collection[str]) -> Mapping[str, str]:
-        """Write a heartbeat and delete the named workers; return who has cancelled its attempts."""
-        return await self._dialect.write(lambda tx: workers.record(tx, worker, forget))
+    async def record_worker(self, worker: Worker, *, forget: Collection[str]) -> None:
+        """Write a heartbeat, and delete the named workers."""
+        await self._dialect.write(lambda tx: workers.record(tx, worker, forget))
 
     async def workers(self) -> Sequence[Worker]:
         """Return the workers by consumer and name."""
@@ -763,7 +763,7 @@ class SqlStore(SqlWriter):
         return await self._dialect.read(workers.read)
 
     async def request_cancel(self, worker: str, message_id: str, *, actor: str) -> None:
-        """Ask a worker to cancel its attempt."""
+        """Record a cancellation for the workers that `all_workers` names."""
         await self._dialect.write(
             lambda tx: workers.request_cancel(tx, worker, message_id, actor), admin=True
         )

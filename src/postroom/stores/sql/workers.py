@@ -18,16 +18,12 @@ from postroom.stores.rows import error_columns, micros, storable
 from postroom.stores.sql.dialect import Transaction
 
 
-async def record(tx: Transaction, worker: Worker, forget: Collection[str]) -> dict[str, str]:
-    """Write the heartbeat; return who has cancelled its running attempts."""
+async def record(tx: Transaction, worker: Worker, forget: Collection[str]) -> None:
+    """Write the heartbeat, and delete the named workers."""
     values = {"name": worker.name, "report": worker_records.encode(worker)}
     if not await tx.change("change-worker", **values):
         await tx.change("add-worker", **values)
     await delete(tx, forget)
-    requests = dict(await tx.rows("cancels", worker=worker.name))
-    running = {fingerprint(attempt.message_id) for attempt in worker.running}
-    await clear(tx, worker.name, requests.keys() - running)
-    return {attempt: actor for attempt, actor in requests.items() if attempt in running}
 
 
 async def clear(tx: Transaction, worker: str, fingerprints: Collection[str]) -> None:

@@ -249,20 +249,19 @@ class SqliteStore(SqlStore):
 
     # The workers' records, which must work while a handler holds the write lock
 
-    async def record_worker(self, worker: Worker, *, forget: Collection[str]) -> Mapping[str, str]:
-        """Write a heartbeat and delete the named workers; return who has cancelled its attempts."""
+    async def record_worker(self, worker: Worker, *, forget: Collection[str]) -> None:
+        """Write a heartbeat, and delete the named workers."""
         files = self._worker_files
         may_be_locked = bool(worker.running or worker.pause_reason)
         if may_be_locked or worker.name in self._workers_with_files:
             self._workers_with_files.add(worker.name)
-            requests = await asyncio.to_thread(files.record, worker, self._clock.now())
+            await asyncio.to_thread(files.record, worker, self._clock.now())
             if may_be_locked:
-                return requests
+                return
         await super().record_worker(worker, forget=forget)
         if forget or worker.name in self._workers_with_files:
             await asyncio.to_thread(files.delete, [worker.name, *forget])
             self._workers_with_files.discard(worker.name)
-        return {}
 
     async def _worker_records(self) -> tuple[list[tuple[str, datetime]], datetime]:
         # Files first, because a worker deletes its file after it has written its row.
@@ -275,7 +274,7 @@ class SqliteStore(SqlStore):
         await super()._delete_workers(names)
 
     async def request_cancel(self, worker: str, message_id: str, *, actor: str) -> None:
-        """Ask a worker to cancel its attempt."""
+        """Record a cancellation for the workers that `all_workers` names."""
         await asyncio.to_thread(self._worker_files.request_cancel, worker, message_id, actor)
 
     async def cancellations(self, consumer: str) -> Mapping[str, str]:

@@ -33,14 +33,10 @@ class WorkerFiles:
     def _directory(self) -> Path:
         return Path(f"{self._database.resolve()}-{self._prefix}workers")
 
-    def record(self, worker: Worker, now: datetime) -> dict[str, str]:
-        """Replace the worker's heartbeat; return who has cancelled its running attempts."""
+    def record(self, worker: Worker, now: datetime) -> None:
+        """Replace the worker's heartbeat."""
         name = fingerprint(worker.name)
         self._write(f"{name}.json", json.dumps([worker_records.encode(worker), to_micros(now)]))
-        running = {fingerprint(attempt.message_id) for attempt in worker.running}
-        requests = self.requests(worker.name)
-        self.clear(worker.name, requests.keys() - running)
-        return {attempt: actor for attempt, actor in requests.items() if attempt in running}
 
     def requests(self, worker: str) -> dict[str, str]:
         """Return who has asked the worker to cancel, by the message's fingerprint."""

@@ -69,9 +69,10 @@ class TaskTests(StoreHooks):
 
     async def test_a_cancellation_lasts_until_it_is_cleared(self, stage: Stage) -> None:
         store = stage.store
-        await store.request_cancel(all_workers("tasks"), "call", actor="ann")
+        for _ in range(2):
+            await store.request_cancel(all_workers("tasks"), "call", actor="Zoë")
 
-        assert await store.cancellations("tasks") == {fingerprint("call"): "ann"}
+        assert await store.cancellations("tasks") == {fingerprint("call"): "Zoë"}
         assert not await store.cancellations("mail")
         await store.clear_cancellations("tasks", [fingerprint("call")])
         assert not await store.cancellations("tasks")

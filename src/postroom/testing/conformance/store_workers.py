@@ -17,7 +17,6 @@ from postroom.store.workers import (
     HandOver,
     RunningAttempt,
     Worker,
-    fingerprint,
 )
 from postroom.testing.conformance.stage import (
     LEASE,
@@ -33,7 +32,7 @@ _ROUTE = inbox_route("billing")
 
 
 class WorkerTests(StoreHooks):
-    """Heartbeats, requests to cancel, and rows that are handed over."""
+    """Heartbeats, and rows that are handed over."""
 
     async def test_a_heartbeat_is_read_in_the_stores_time_until_it_expires(
         self, stage: Stage
@@ -44,7 +43,7 @@ class WorkerTests(StoreHooks):
         expected = _worker(stage, "a'\0é")
 
         for _ in range(2):
-            assert await store.record_worker(skewed, forget=()) == {}
+            await store.record_worker(skewed, forget=())
         assert list(await store.workers()) == [expected]
         stage.clock.advance(LEASE + SECOND)
         assert list(await store.workers()) == [replace(expected, state="lost")]
@@ -62,19 +61,6 @@ class WorkerTests(StoreHooks):
         assert (await erase(Subject("joe", mentions=False))).total() == 0
         assert await erase(Subject("ann", mentions=False)) == {"records": 1}
         assert list(await store.workers()) == []
-
-    async def test_a_request_to_cancel_lasts_as_long_as_its_attempt(self, stage: Stage) -> None:
-        store = stage.store
-        await store.record_worker(_worker(stage, "a"), forget=())
-        await store.request_cancel("w1", "a", actor="Zoë")
-        await store.request_cancel("w1", "a", actor="Zoë")
-        await store.request_cancel("w2", "b", actor="bob")
-
-        for _ in range(2):
-            requests = await store.record_worker(_worker(stage, "a", "b"), forget=())
-            assert requests == {fingerprint("a"): "Zoë"}
-        await store.record_worker(_worker(stage), forget=())
-        assert await store.record_worker(_worker(stage, "a"), forget=()) == {}
 
     async def test_a_row_that_is_handed_over_blocks_only_its_key(self, stage: Stage) -> None:
         store = stage.store

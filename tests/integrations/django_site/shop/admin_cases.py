@@ -105,7 +105,8 @@ async def heartbeat():
             valid_seconds=600,
             running=[attempt],
         )
-        return list((await postroom.store.record_worker(worker, forget=())).values())
+        await postroom.store.record_worker(worker, forget=())
+        return list((await postroom.store.cancellations("billing")).values())
 
 
 def text(response):
