@@ -35,11 +35,13 @@ COMMANDS = {
     "discard_waiting": "discard --all",
 }
 IN_ADMIN = """
+from django.conf import settings
 from django.core.management import call_command
-from django.test.utils import setup_test_environment
+from django.test.utils import override_settings, setup_test_environment
 from shop.admin_cases import LIST, AdminCase, Client, User, text
 
 setup_test_environment()
+override_settings(POSTROOM=settings.POSTROOM | dict(broker="memory:")).enable()
 for app in ("auth", "sessions"):
     call_command("migrate", app, verbosity=0)
 admin = AdminCase()

@@ -47,6 +47,7 @@ consumer = Consumer(
     store=SqliteStore("shop.db"),
     retry=RetryPolicy(max_attempts=2, backoff=Backoff(initial=timedelta(milliseconds=1))),
     keep_handled=True,
+    on_dead="continue",
     {options}
 )
 is_broken, codes = True, []

@@ -117,7 +117,7 @@ async def test_a_relay_that_freezes_while_it_extends_its_lease_holds_no_lock(san
     async with freezer(sandbox.url) as proxy:
         frozen = await sandbox.store(url=proxy.url, impatient=True)
         await lease(frozen, "frozen relay")
-        proxy.freeze_at(b"or number = 0")
+        proxy.freeze_at(b"or owner = any")
         with pytest.raises(StoreUnavailable):
             await lease(frozen, "frozen relay")
         await waiting_session(sandbox)
