@@ -22,8 +22,12 @@ CARD = "4242-4242"
 
 
 @asynccontextmanager
-async def working(monkeypatch, beside=nullcontext):
-    """Yield an application with a running sensitive task, one behind it, and two that failed."""
+async def working(monkeypatch, open_page=lambda _app: nullcontext()):
+    """Yield an application with a running sensitive task, one behind it, and two that failed.
+
+    The browser of `open_page` starts first, because a cancelled attempt waits for the programs
+    that began during that attempt. The page is `app.page`.
+    """
     monkeypatch.setattr(running, "LONG", 0.05)
     monkeypatch.setattr(heartbeat, "_ACTIVE", 0.05)
     store = MemoryStore()
@@ -49,8 +53,7 @@ async def working(monkeypatch, beside=nullcontext):
         recorded = [await store.failures(stats.last_failed_id) for stats in failed]
         return len(failed) == 2 and all(recorded) and workers[0].running
 
-    # A cancelled attempt waits for the programs that began during it, such as a browser.
-    async with app, beside(app) as app.page, app.running_consumer(consumer):
+    async with app, open_page(app) as app.page, app.running_consumer(consumer):
         with store.begin() as transaction:
             (long,) = charge.using(key=MARKUP).defer(transaction, CARD)
             mail.using(key=MARKUP).defer(transaction)
@@ -106,10 +109,10 @@ async def test_the_pages_in_a_browser(monkeypatch, tmp_path):
         await expect(page.locator("main img")).to_have_count(0)
         assert await page.evaluate("document.documentElement.scrollWidth <= innerWidth")
 
-    def browser(app):
+    def open_page(app):
         return browsing(SimpleNamespace(postroom=app, consumers=app.consumers))
 
-    async with working(monkeypatch, browser) as app:
+    async with working(monkeypatch, open_page) as app:
         page = app.page
         delivery = Message(id=f"id {MARKUP}", type=MARKUP, payload=b"")
         attempt = attempt_at(await app.store.now(), delivery, limit=1)

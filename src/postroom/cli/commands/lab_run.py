@@ -137,8 +137,8 @@ def _line(result: Result) -> Text:
         line.append(" (baseline without Postroom, expected to fail)", style="dim")
     bad = [f"{count} {name.replace('_', ' ')}" for name, count in result.figures().items() if count]
     # An interrupted run prints no summary, so the line names the cause.
-    if bad := bad or list(result.failed[:1]):
-        line.append(f": {', '.join(bad)}", style="yellow" if naive else "red")
+    if causes := bad or result.failed[:1]:
+        line.append(f": {', '.join(causes)}", style="yellow" if naive else "red")
     line.append(f" ({result.seconds:.1f} s)", style="dim")
     return line
 

@@ -28,8 +28,8 @@ async def open_shop(
     """Start two relays, both consumers and three order services; return the services.
 
     The default rate is low enough for consumers on a busy machine to keep up, so that scenarios
-    measure recovery time and not how fast a backlog drains. At a higher rate, `orders` limits each
-    service, and so the backlog.
+    measure recovery time and not how fast a backlog drains. At a higher rate, limit the backlog
+    with `orders`, the number that each service places; 0 means no limit.
     """
     for _ in range(2):
         harness.start("relay")

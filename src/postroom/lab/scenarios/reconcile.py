@@ -90,6 +90,7 @@ async def nothing_missing(harness: Harness) -> None:
     """Under traffic with nothing lost, 20 runs of reconcile report nothing."""
     # The SQS proxy is too slow for the full rate: its backlog would not drain in time.
     per_second = 10 if isinstance(harness.env.broker, RequestProxy) else 50
+    # These services stop after eight seconds' orders; the next keeps up traffic for all runs.
     await open_shop(harness, per_second=per_second, orders=8 * per_second)
     harness.start("orders", per_second=20, flaky=0.1)
     runs = []

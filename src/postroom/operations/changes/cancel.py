@@ -57,8 +57,8 @@ _POLL = 0.25
 _TEXTS = {
     "cancelled": "{name} was cancelled; it is a dead letter now, and a task's on_failure hook runs",
     "stopping": "{name} has not stopped yet; its worker ({process}) is ending it, or waits for "
-    "another message of its batch or for a program that began during the attempt. It becomes a "
-    "dead letter unless it finishes first",
+    "another message of its batch or for a program that began during the attempt. The message "
+    "becomes a dead letter unless its handler finishes first",
     "requested": "the request to cancel {name} is recorded; a worker ({process}) has not "
     "confirmed it yet",
     "succeeded": "{name} was not cancelled, because it succeeded first",

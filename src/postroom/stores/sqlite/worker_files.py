@@ -39,7 +39,7 @@ class WorkerFiles:
         self._write(f"{name}.json", json.dumps([worker_records.encode(worker), to_micros(now)]))
 
     def requests(self, worker: str) -> dict[str, str]:
-        """Return who has asked the worker to cancel, by the message's fingerprint."""
+        """Return the actors of the cancellations under this name, by the message's fingerprint."""
         requests = {}
         with suppress(OSError):  # the directory may be deleted at any time
             for path in self._directory.glob(f"{fingerprint(worker)}.*.cancel"):
