@@ -51,7 +51,7 @@ SKIP_CORE  = $(if $(AFTER_CORE),--progress=$(PASSED)/$@)
 # ONLY names a part. For `make soak`, any other value selects tests by name (pytest -k).
 SOAK_PARTS   := static sweep tests lab month
 SQLITES      := sqlite-oldest sqlite-newest
-MATRIX_PARTS := partners latest $(SQLITES) lowest rabbitmq3 windows fuzz
+MATRIX_PARTS := cases latest $(SQLITES) lowest rabbitmq3 windows fuzz
 SOAK   := $(if $(ONLY),$(or $(filter $(SOAK_PARTS),$(ONLY)),matching),static lab-sweep month tests)
 MATRIX := $(or $(patsubst sqlite,$(SQLITES),$(ONLY)),$(MATRIX_PARTS))
 
@@ -168,7 +168,7 @@ soak-sweep:
 	@$(BIN)/pytest $(RECORD) -m background -n 2 tests/sweep
 
 soak-lab:
-	@$(SOAK_LAB) -m "lab and not partners"
+	@$(SOAK_LAB) -m "lab and not matrix"
 
 # The low-priority sweep uses the CPU time that the lab leaves; `soak-tests` would leave it none.
 soak-lab-sweep:
@@ -176,7 +176,7 @@ soak-lab-sweep:
 
 # A month needs both cores, so one runs at a time.
 soak-month:
-	@$(BIN)/pytest $(RECORD) --capture=no -m "month and not partners" tests/deployment
+	@$(BIN)/pytest $(RECORD) --capture=no -m "month and not matrix" tests/deployment
 
 other-programs:
 	@.ci/apicurio
@@ -186,7 +186,7 @@ other-programs:
 	@.ci/node-packages tests/operations/contracts/asyncapi-parser
 
 soak-tests: other-programs
-	@$(SOAK_TESTS) -m "soak and not partners and not lab and not month and not background"
+	@$(SOAK_TESTS) -m "soak and not matrix and not lab and not month and not background"
 
 # pytest exits with 5 if it selects no test.
 soak-matching: other-programs
@@ -198,14 +198,14 @@ soak-matching: other-programs
 	  *) false;; \
 	esac
 
-matrix: $(DEV) servers ## Test other partners, other versions of the libraries, SQLite and RabbitMQ, Windows, and fuzz; ONLY=lowest selects
+matrix: $(DEV) servers ## Test the cases that the soak leaves out, other versions of the libraries, SQLite and RabbitMQ, Windows, and fuzz; ONLY=lowest selects
 	@if [ -n "$(filter-out $(MATRIX_PARTS),$(MATRIX))" ]; then echo "No part '$(ONLY)'. Name sqlite, or one of: $(MATRIX_PARTS)." >&2; exit 2; fi
 	@$(RESTART)
 	@$(RERUN) .ci/steps $(addprefix matrix-,$(MATRIX))
 
-matrix-partners: other-programs $(BUILT) $(PARSER) $(PLACES)
-	$(SERVERS) $(SOAK_TESTS) -m "partners and not lab and not month"
-	$(SERVERS) $(BIN)/pytest $(RECORD) -m "partners and (lab or month)"
+matrix-cases: other-programs $(BUILT) $(PARSER) $(PLACES)
+	$(SERVERS) $(SOAK_TESTS) -m "matrix and not lab and not month"
+	$(SERVERS) $(BIN)/pytest $(RECORD) -m "matrix and (lab or month)"
 
 matrix-latest: matrix-%:
 	POSTROOM_TEST_NEWEST=true .ci/variant $* $(RECORD) $(PARALLEL) -m "not soak and not crash"

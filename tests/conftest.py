@@ -86,7 +86,7 @@ def pytest_pycollect_makeitem():
 def pytest_itemcollected(item):
     if _repeats_on_uvloop(item) and not _in_uvloop_subset(item):
         item.add_marker(pytest.mark.soak)
-        item.add_marker(pytest.mark.partners)
+        item.add_marker(pytest.mark.matrix)
 
 
 def _is_further_uvloop_repeat(item):

@@ -25,7 +25,7 @@ jobs:
     container:
       image: python:3.14-bookworm
       options: --init --shm-size=10g
-    # On two cores, the matrix's part `partners` takes hours. GitHub allows a job six.
+    # On two cores, the matrix's part `cases` takes hours. GitHub allows a job six.
     timeout-minutes: ${{ contains(fromJSON('["push", "pull_request"]'), github.event_name) && 45 || 300 }}
     strategy:
       fail-fast: false
@@ -34,7 +34,7 @@ jobs:
           ${{ fromJSON(contains(fromJSON('["push", "pull_request"]'), github.event_name)
           && '["demo check", "soak-static", "dist", "workflows"]'
           || '["soak ONLY=static", "soak ONLY=sweep", "soak ONLY=tests", "soak ONLY=lab", "soak ONLY=month",
-          "matrix ONLY=partners",
+          "matrix ONLY=cases",
           "matrix ONLY=latest", "matrix ONLY=sqlite", "matrix ONLY=lowest", "matrix ONLY=rabbitmq3",
           "matrix ONLY=windows", "matrix ONLY=fuzz", "coverage"]') }}
     env:

@@ -37,6 +37,7 @@ def server(request, tmp_path_factory):
     "shape",
     ["delayed", "retries", "hot-key", "snapshot", "unique-defers", "dead-letters", "scrape"],
 )
+@pytest.mark.one_case
 async def test_ten_times_the_size_costs_about_the_same(server, shape, tmp_path):
     unit, url = server
 

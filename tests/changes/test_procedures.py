@@ -14,6 +14,8 @@ from tests.support.servers import client
 
 BOTH = ["placed", "paid"]
 TESTED = set()
+IN_SOAK = {"Move a handler", "Extract a service", "Change the broker", "Join topics"}
+"""Each procedure takes minutes, so only `make matrix` runs the others."""
 
 
 def procedure(heading):
@@ -21,6 +23,7 @@ def procedure(heading):
     TESTED.add(heading)
     marks = [
         pytest.mark.soak,
+        pytest.mark.one_case if heading in IN_SOAK else pytest.mark.matrix,
         pytest.mark.slow,
         pytest.mark.timeout(400),
         pytest.mark.parametrize("follow", [heading], indirect=True, ids=["guide"]),
@@ -131,6 +134,7 @@ def test_roll_back_after_the_old_code_has_started(follow, system, shop):
 
 
 @pytest.mark.soak
+@pytest.mark.matrix
 @pytest.mark.slow
 @pytest.mark.timeout(400)
 @only_on("rabbitmq")

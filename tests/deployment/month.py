@@ -28,7 +28,8 @@ import yaml
 
 from tests.deployment import compose
 
-ORDERS_PER_SECOND = 20
+ORDERS_PER_SECOND = 10
+"""On two busy cores, a consumer with one handler works off a backlog at about twice this rate."""
 SENT_RETENTION = 30
 INBOX_RETENTION = 60
 PRUNE_INTERVAL = 10

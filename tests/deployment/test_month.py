@@ -166,7 +166,7 @@ def use_source(deployment, tmp_path, source):
     deployment.overrides["PYTHONPATH"] = f"{tmp_path / 'site'}{os.pathsep}{source}"
 
 
-@pytest.fixture(params=["rabbitmq", pytest.param("kafka", marks=pytest.mark.partners)])
+@pytest.fixture(params=["rabbitmq", pytest.param("kafka", marks=pytest.mark.matrix)])
 def deployment(request, tmp_path):
     logs = compose.ROOT / "build" / "month" / request.param
     shutil.rmtree(logs, ignore_errors=True)

@@ -32,6 +32,7 @@ PAGES = sorted(
         "docs/guides/one-database.md",
     ],
 )
+@pytest.mark.one_case
 def test_tutorial(page: str, tmp_path: Path) -> None:
     """A person who types what such a page says gets what it shows."""
     follow(blocks(page), tmp_path)
@@ -71,6 +72,7 @@ def test_the_package_description_has_the_readme_example_and_no_relative_link():
 @pytest.mark.soak
 @pytest.mark.slow
 @pytest.mark.parametrize("name", ["application", "flask", "fastapi"])
+@pytest.mark.one_case
 def test_a_first_application_on_servers(name, postgresql, rabbitmq, tmp_path, monkeypatch):
     monkeypatch.setenv("DATABASE_URL", postgresql.replace(":", "+psycopg:", 1))
     monkeypatch.setenv("AMQP_URL", rabbitmq)

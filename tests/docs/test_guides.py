@@ -64,6 +64,7 @@ def test_the_opening_of_the_guide_for_a_port_is_the_whole_page():
 @pytest.mark.soak
 @pytest.mark.slow
 @pytest.mark.parametrize("guide", [guide for guide in GUIDES if not needs_servers(guide)])
+@pytest.mark.one_case
 def test_the_opening(guide, tmp_path):
     follow(opening(guide), tmp_path)
 
@@ -73,6 +74,7 @@ def test_the_opening(guide, tmp_path):
 @pytest.mark.soak
 @pytest.mark.slow
 @pytest.mark.parametrize("guide", [guide for guide in GUIDES if needs_servers(guide)])
+@pytest.mark.one_case
 def test_the_opening_on_servers(guide, postgresql, rabbitmq, tmp_path, monkeypatch):
     monkeypatch.setenv("POSTGRES_URL", postgresql)
     monkeypatch.setenv("AMQP_URL", rabbitmq)

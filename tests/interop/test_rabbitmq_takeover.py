@@ -56,6 +56,7 @@ async def consume(url, count):
 @pytest.mark.parametrize("queue_type", ["classic", "quorum"])
 @pytest.mark.parametrize("server", needed(postgresql_servers()[:1], "PostgreSQL"))
 @pytest.mark.parametrize("rabbit", needed(rabbitmq_servers(), "RabbitMQ"))
+@pytest.mark.one_case
 def test_killed_workers_take_over_a_queue(tmp_path, rabbit, server, queue_type):
     libraries = java.installed("spring-amqp-*/spring-rabbit-*.jar")
     if libraries is None:

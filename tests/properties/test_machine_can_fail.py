@@ -202,6 +202,7 @@ SEEDS = 12
 @pytest.mark.timeout(600)
 @pytest.mark.parametrize("server", needed(postgresql_servers()[-1:], "PostgreSQL"))
 @pytest.mark.parametrize("plant", ON_POSTGRESQL, ids=lambda plant: plant.__name__)
+@pytest.mark.one_case
 def test_what_is_planted_on_postgresql_is_found(
     server: Server, plant: Plant, monkeypatch: pytest.MonkeyPatch
 ) -> None:

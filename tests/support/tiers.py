@@ -8,7 +8,7 @@ id: "sqlite", "kafka" and "sqlite-kafka" all select `test_copies[sqlite-kafka]`.
 A tuple of selectors selects the cases that match all of them.
 
 Of the soak cases that differ only in their *partners* (server, client library, or setup of a
-conformance suite), `make soak` runs one. The others get the marker `partners`.
+conformance suite), `make soak` runs one. The others get the marker `matrix`.
 """
 
 import os
@@ -20,7 +20,8 @@ import pytest
 _MARKERS = (
     "soak_cases(*selectors): the selected cases run in `make soak`",
     "soak_except(*selectors): all but the selected cases run in `make soak`",
-    "partners: repeats a soak case with another partner or seed; `make matrix` runs it",
+    "matrix: a further partner, seed or variant of a soak case; only `make matrix` runs it",
+    "one_case: its cases are variants, and no kinds of fault, so `make soak` runs one",
     "every_partner: `make soak` runs its cases with all partners",
 )
 _PARTNER = re.compile(
@@ -29,7 +30,7 @@ _PARTNER = re.compile(
     r"|psycopg2?|asyncpg|pymysql|mysqldb|asyncmy|aiomysql|aiosqlite"
     r"|async|(Async)?(Session|Connection)|session|connection)\b"
 )
-_WHOLE = ("every_partner", "lab", "month", "background", "partners")
+_WHOLE = ("every_partner", "lab", "month", "background", "matrix")
 
 
 def pytest_configure(config):
@@ -42,6 +43,8 @@ def pytest_itemcollected(item):
     left_out = not all(_selects(marker, item) for marker in item.iter_markers("soak_except"))
     if selected or left_out:
         item.add_marker(pytest.mark.soak)
+    if item.get_closest_marker("background"):  # it may get no CPU time for long
+        item.add_marker(pytest.mark.timeout(7200), append=False)
 
 
 @pytest.hookimpl(tryfirst=True)  # before `-m` deselects
@@ -67,7 +70,8 @@ def _choose_partners(items):
             place = item.parent.nodeid
             if is_conformance(item):
                 place, partners = item.path.parent, {*partners, item.parent.nodeid}
-            subject = re.findall(r"[^- ]+", _PARTNER.sub("", case_id))
+            variant = "" if item.get_closest_marker("one_case") else _PARTNER.sub("", case_id)
+            subject = re.findall(r"[^- ]+", variant)
             groups[item.path.parent, place, item.originalname, *subject][item] = partners
     for (folder, *_), cases in groups.items():
         long = [item for item in cases if item.get_closest_marker("soak")]
@@ -76,7 +80,7 @@ def _choose_partners(items):
         long.sort(key=lambda item: len(cases[item] & checked))
         uses[folder].update(cases[long[0]] if long else ())
         for item in long[1:]:
-            item.add_marker(pytest.mark.partners)
+            item.add_marker(pytest.mark.matrix)
 
 
 def _selects(marker, item):

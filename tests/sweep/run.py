@@ -4,8 +4,6 @@ import argparse
 import os
 import random
 import sys
-from contextlib import suppress
-from pathlib import Path
 
 from tests.sweep import workload
 from tests.sweep.backends import BACKENDS
@@ -26,16 +24,7 @@ def _arguments():
     )
     parser.add_argument("--match", default="", help="try only faults whose name has this text")
     parser.add_argument("--fault", type=Fault.parse, help="try one, and print every call and event")
-    parser.add_argument("--idle", action="store_true", help="use only CPU time that others leave")
     return parser.parse_args()
-
-
-def _lower_priority():
-    os.nice(19)
-    # Linux shares the CPU equally between sessions, whatever their processes' nice values are.
-    with suppress(OSError):
-        os.setsid()
-        Path("/proc/self/autogroup").write_text("19")
 
 
 def command_for(module, store, seed):
@@ -56,8 +45,6 @@ def _runs(backend, setup, options):
 
 def main():
     options, runs, failed = _arguments(), 0, 0
-    if options.idle:
-        _lower_priority()
     command = command_for("run", options.store, options.seed)
     with BACKENDS[options.store]() as backend:
         for setup in [options.setup] if options.setup else SETUPS:

@@ -1,14 +1,11 @@
 """Run the simulation, and test that it covers every option and can fail."""
 
 import inspect
-import os
 import random
 import re
-import subprocess
 import sys
 from dataclasses import fields
 from itertools import chain
-from pathlib import Path
 
 import pytest
 
@@ -23,6 +20,7 @@ FIXED_SEEDS = (range(15, 16), range(19, 21), range(26, 28), range(36, 41), range
 """Quick histories that together use every action."""
 FURTHER_SEEDS = (range(1, 15), range(16, 19), range(21, 26), range(28, 36), range(41, 43))
 """They run in `make soak`, and add no action to those of the fixed seeds."""
+FURTHER_MARKS = (pytest.mark.soak, pytest.mark.background)
 SHRUNK_BUGS = (
     "relay-deletes-before-publishing",
     "relay-publishes-newest-first",
@@ -57,47 +55,34 @@ NOT_VARIED = {
 }
 
 
-def run(module, *arguments, code=0, **environment):
-    result = subprocess.run(
-        [sys.executable, "-m", f"tests.sweep.{module}", *arguments],
-        cwd=Path(__file__).parents[2],
-        env=os.environ | {"PYTHONHASHSEED": "0"} | environment,
-        capture_output=True,
-        text=True,
-        check=False,
-    )
-    assert result.returncode == code, result.stdout + result.stderr
-    return result.stdout
-
-
 @pytest.mark.slow
 @pytest.mark.timeout(600)
 @pytest.mark.parametrize(
     "seeds",
-    [*FIXED_SEEDS, *(pytest.param(seeds, marks=pytest.mark.soak) for seeds in FURTHER_SEEDS)],
+    [*FIXED_SEEDS, *(pytest.param(seeds, marks=FURTHER_MARKS) for seeds in FURTHER_SEEDS)],
     ids=lambda seeds: f"{seeds[0]}-{seeds[-1]}",
 )
-def test_fixed_seeds(seeds):
+def test_fixed_seeds(run, seeds):
     output = run("simulate", f"--seed={seeds.start}", f"--count={len(seeds)}")
 
     assert output.startswith(f"{len(seeds)} histories, 0 failed")
 
 
 @pytest.mark.slow
-def test_fixed_seeds_on_sqlite():
+def test_fixed_seeds_on_sqlite(run):
     assert run("simulate", "--store=sqlite", "--seed=7", "--count=3").startswith("3 histories, 0 ")
 
 
 @pytest.mark.slow
 @pytest.mark.timeout(600)
-def test_regressions():
+def test_regressions(run):
     assert run("regressions").endswith(" cases, 0 failed\n")
 
 
 @pytest.mark.soak
 @pytest.mark.timeout(1800)
 @pytest.mark.parametrize("store", ["memory", *DATABASES])
-def test_fresh_seeds(store):
+def test_fresh_seeds(run, store):
     count = {"memory": 70, "sqlite": 70}.get(store, 5)
     seed = random.SystemRandom().randrange(10**9)
 
@@ -107,14 +92,14 @@ def test_fresh_seeds(store):
 
 
 @pytest.mark.soak
-@pytest.mark.timeout(900)
-def test_calls_that_share_a_commit():
+@pytest.mark.background
+def test_calls_that_share_a_commit(run):
     run("call_groups")
 
 
 @pytest.mark.soak
-@pytest.mark.timeout(900)
-def test_each_tick_takes_effect_once_through_kills_and_daylight_saving():
+@pytest.mark.background
+def test_each_tick_takes_effect_once_through_kills_and_daylight_saving(run):
     ticks, kills = map(int, re.findall(r"\d+", run("daylight_saving")))
 
     assert ticks >= 1000
@@ -132,12 +117,12 @@ def test_each_tick_takes_effect_once_through_kills_and_daylight_saving():
         pytest.param(10536, id="a failover loses the record of a new consumer"),
     ],
 )
-def test_seeds_that_have_failed(seed):
+def test_seeds_that_have_failed(run, seed):
     assert run("simulate", f"--seed={seed}", "--count=1").startswith("1 histories, 0 failed")
 
 
 @pytest.mark.soak
-def test_a_seed_repeats_whatever_ran_before_it():
+def test_a_seed_repeats_whatever_ran_before_it(run):
     alone = run("simulate", "--seed=4", "--trace").splitlines()[:-1]
     after_others = run("simulate", "--count=4", "--trace").splitlines()[:-1]
 
@@ -146,15 +131,16 @@ def test_a_seed_repeats_whatever_ran_before_it():
 
 
 @pytest.mark.soak
-@pytest.mark.timeout(3600)
-def test_the_histories_find_the_planted_bugs():
+@pytest.mark.background
+def test_the_histories_find_the_planted_bugs(run):
     print(run("count_planted"))
 
 
 @pytest.mark.soak
 @pytest.mark.timeout(900)
 @pytest.mark.parametrize("name", SHRUNK_BUGS)
-def test_a_planted_bug_is_found_and_repeated(name, tmp_path):
+@pytest.mark.one_case
+def test_a_planted_bug_is_found_and_repeated(run, name, tmp_path):
     bug = BUGS[name]
     bug.plant(tmp_path)
 

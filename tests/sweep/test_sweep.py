@@ -1,8 +1,6 @@
-"""Run the fault sweep, in a process of its own because it patches Postroom's modules."""
+"""Run the fault sweep."""
 
-import subprocess
-import sys
-from pathlib import Path
+from functools import partial
 
 import pytest
 
@@ -12,21 +10,18 @@ from tests.sweep.setups import EACH_OPTION, SETUPS
 from tests.sweep.workload import LINES, ORDERS, Invoice, problems_in
 
 
-def sweep(*arguments):
-    command = [sys.executable, "-m", "tests.sweep.run", *arguments]
-    root = Path(__file__).parents[2]
-    result = subprocess.run(command, cwd=root, capture_output=True, text=True, check=False)
-    assert result.returncode == 0, result.stdout + result.stderr
-    return result.stdout
+@pytest.fixture
+def sweep(run):
+    return partial(run, "run")
 
 
 @pytest.mark.slow
-def test_a_sample_of_every_setup():
+def test_a_sample_of_every_setup(sweep):
     assert sweep("--sample=1") == f"{2 * len(SETUPS)} runs, 0 failed\n"
 
 
 @pytest.mark.soak
-def test_no_call_starts_in_a_lane_that_a_failed_renewal_handed_over():
+def test_no_call_starts_in_a_lane_that_a_failed_renewal_handed_over(sweep):
     setup = "--setup=store-first,batch,park-gaps,continue,async,2,queue,call"
 
     output = sweep(setup, "--fault=consumer0/store.lease//2/timeout/after")
@@ -38,7 +33,7 @@ def test_no_call_starts_in_a_lane_that_a_failed_renewal_handed_over():
 # tests/consumer/test_own_statements.py fails the same statement.
 @pytest.mark.soak
 @pytest.mark.slow
-def test_a_key_waits_while_its_failed_message_cannot_be_stored():
+def test_a_key_waits_while_its_failed_message_cannot_be_stored(sweep):
     fault = "--fault=consumer0/sql.keep/keep-a1/1/timeout/while"
 
     output = sweep("--store=sqlite", f"--setup={SETUPS[0]}", fault)
@@ -48,17 +43,16 @@ def test_a_key_waits_while_its_failed_message_cannot_be_stored():
 
 @pytest.mark.soak
 @pytest.mark.background
-@pytest.mark.timeout(3600)  # it may get no CPU time for long
 @pytest.mark.parametrize("setup", SETUPS, ids=str)
-def test_fault_sweep(setup):
-    assert sweep(f"--setup={setup}", "--covering", "--idle").endswith(" 0 failed\n")
+def test_fault_sweep(sweep, setup):
+    assert sweep(f"--setup={setup}", "--covering").endswith(" 0 failed\n")
 
 
 @pytest.mark.soak
 @pytest.mark.timeout(600)
 @pytest.mark.parametrize("setup", EACH_OPTION, ids=str)
 @pytest.mark.parametrize("store", DATABASES)
-def test_fault_sweep_on_a_database(store, setup):
+def test_fault_sweep_on_a_database(sweep, store, setup):
     """A run takes several times as long as in memory, where the pairs of options are tried."""
     assert sweep(f"--store={store}", f"--setup={setup}", "--sample=10") == "11 runs, 0 failed\n"
 

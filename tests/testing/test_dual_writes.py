@@ -260,6 +260,7 @@ def run_with_detector(folder, arguments, prelude=""):
 
 @pytest.mark.soak
 @pytest.mark.parametrize("name", PROGRAMS)
+@pytest.mark.one_case
 def test_the_examples_have_no_dual_write(tmp_path, name):
     source = ROOT / "examples" / name
     shutil.copytree(source if source.is_dir() else source.parent, tmp_path, dirs_exist_ok=True)

@@ -124,6 +124,7 @@ async def shows(page, text):
 
 
 @each_width
+@pytest.mark.one_case
 async def test_each_problem_has_its_cause_its_step_and_its_messages(tmp_path, width):
     expected = {
         "shipping: 12 dead, the first because CarrierError": (12, "consumer shipping"),

@@ -349,6 +349,7 @@ async def test_the_retries_of_another_group_neither_prevent_a_move_nor_get_lost(
     ("queue_type", "before", "after"),
     [("classic", None, 2), ("classic", 2, 3), ("quorum", 2, None)],
 )
+@pytest.mark.one_case
 async def test_a_move_can_be_repeated_after_a_crash_at_any_step(
     connect, rabbit, exchange, monkeypatch, before, after
 ):

@@ -144,6 +144,7 @@ async def test_the_record_holds_the_largest_number_until_its_group_is_dropped(br
 
 @pytest.mark.soak
 @pytest.mark.parametrize("size", [2, 100_000])
+@pytest.mark.one_case
 async def test_random_prefetches_and_endings_keep_the_order(broker, client, caplog, size):
     chance = random.Random(size)  # noqa: S311
     handled = []

@@ -61,7 +61,7 @@ async def test_the_steps_of_the_manual(emulator, options):
 
 
 @pytest.mark.soak
-@pytest.mark.partners
+@pytest.mark.matrix
 @pytest.mark.server
 @pytest.mark.timeout(3600)
 def test_the_job_of_the_workflow(emulator, tmp_path):

@@ -73,6 +73,7 @@ async def old_queues(shop):
         pytest.param(200, "", SPLIT, id="split"),
     ],
 )
+@pytest.mark.one_case
 async def test_a_backlog_moves_over_a_slow_link(shop, count, options, code):
     shop.broker_url += options
     await leave_backlog(shop, count, size=60_000)

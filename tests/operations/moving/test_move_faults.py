@@ -38,10 +38,10 @@ SEEDS = {
 }
 CASES = [
     pytest.param(*pair.values, seed, id=f"{pair.id}-{seed}", marks=[*pair.marks, tier])
-    for pair in pairs(*SEEDS)
+    for number, pair in enumerate(pairs(*SEEDS))
     for seed in range(SEEDS[pair.id])
-    # `make soak` has one rename and one merge for each broker.
-    for tier in [pytest.mark.every_partner if seed < 2 else pytest.mark.partners]
+    # `make soak` has a rename or a merge for each broker.
+    for tier in [pytest.mark.every_partner if seed == number % 2 else pytest.mark.matrix]
 ]
 BROKERS = ("rabbitmq", "kafka", "nats", "redis", "servicebus", "sqs")
 RABBITMQ_OPTIONS = ("", "", "?partitions=3", "?queue_type=classic", "?declare=true")

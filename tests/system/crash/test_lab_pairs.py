@@ -12,7 +12,7 @@ from tests.system.crash.running import LONGEST, run_lab
 
 pytestmark = [
     pytest.mark.soak,
-    pytest.mark.partners,
+    pytest.mark.matrix,
     pytest.mark.lab,
     pytest.mark.crash,
     pytest.mark.timeout(LONGEST),

@@ -51,10 +51,13 @@ RECOVERIES = {
 
 
 def as_further_partner(case):
-    return pytest.param(*case.values, id=case.id, marks=[*case.marks, pytest.mark.partners])
+    return pytest.param(*case.values, id=case.id, marks=[*case.marks, pytest.mark.matrix])
 
 
-@pytest.fixture(scope="module", params=[OWN[0], as_further_partner(OWN[1])])
+MYSQL_FIRST = [OWN[0], as_further_partner(OWN[1])]
+
+
+@pytest.fixture(scope="module", params=MYSQL_FIRST)
 def run(request, tmp_path_factory):
     """Run the scenarios once."""
     only = [argument for name in NAMES for argument in ("--only", name)]
@@ -93,7 +96,7 @@ def test_recovery_time_is_checked_after_each_outage(run, name):
     assert held == [True] * RECOVERIES[name]
 
 
-@pytest.mark.parametrize("server", OWN)
+@pytest.mark.parametrize("server", MYSQL_FIRST)
 def test_storm_with_database_kills(server, tmp_path):
     run = run_lab(tmp_path, "--store", server.url, "--only", STORM, "--seconds", str(STORM_SECONDS))
 
@@ -103,6 +106,7 @@ def test_storm_with_database_kills(server, tmp_path):
     assert run.scenario(STORM)["messages"] >= STORM_SECONDS * 10 / 3
 
 
+@pytest.mark.matrix  # the soak plants the same bugs on PostgreSQL
 @pytest.mark.parametrize("server", OWN[:1])
 @pytest.mark.parametrize("plant", SERVER_PLANTS)
 def test_planted_bug_is_caught_by_its_figure(server, plant, tmp_path):

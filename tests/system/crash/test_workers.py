@@ -166,6 +166,7 @@ def on_postgresql(broker, option=""):
     ],
     indirect=["site"],
 )
+@pytest.mark.one_case
 def test_random_kills_under_load(site, option, tmp_path):
     place, sandbox = Place(site.place.url + option, site.place.topic), site.database.place
     place.prepare()

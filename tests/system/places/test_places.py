@@ -82,6 +82,7 @@ def test_a_task_worker_reports_a_message_that_it_cannot_send(deployment, postgre
 
 
 @pytest.mark.parametrize("server", SERVERS)
+@pytest.mark.one_case
 def test_web_workers_share_no_connection(deployment, postgresql, server):
     program = SERVERS[server].split()[0]
     if not Path(sys.executable).with_name(program).exists():

@@ -115,6 +115,7 @@ def urls(request):
     return [url.replace("://", f"+{request.param}://") for url in request.getfixturevalue(name)]
 
 
+@pytest.mark.one_case
 def test_each_url_works_as_pasted(deployment, urls, tls_files):
     source = source_of(deployment.application, own_engine=False)
     if re.match(r"[^:]*(async|aio)", urls[0]):
