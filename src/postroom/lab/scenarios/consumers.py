@@ -24,8 +24,11 @@ _DUPLICATE_INTERVAL = 0.3
 """Seconds between duplicates, so that the broker's deduplication does not drop them."""
 
 
+# On a server, the planted bug looks like lost commits, so the consumer may pause itself.
 @SCENARIOS.add(
-    "consumer-before-commit", plants=(INBOX_OUTSIDE,), figures=("lost", "duplicate_effects")
+    "consumer-before-commit",
+    plants=(INBOX_OUTSIDE,),
+    figures=("lost", "duplicate_effects", "stuck"),
 )
 async def consumer_before_commit(harness: Harness) -> None:
     """Consumers are killed before the commit: no effect, no inbox row.
