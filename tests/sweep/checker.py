@@ -165,7 +165,10 @@ def _publishes(plan, journal):
         label, at = publish.label, publish.at
         put = puts[label]
         may_lose_lane = _is_disturbed(journal, at - LEASE, at + LEASE, _LEASE_LOSSES)
-        if not (publish.is_leased and (publish.kept_lane or may_lose_lane)):
+        # A failover ends a lease at once, also while a slow call is on its way to the broker.
+        is_slow = _is_disturbed(journal, at, at, {"delay"})
+        was_sent_earlier = is_slow and _is_disturbed(journal, at - 1, at, {"failover"})
+        if not ((publish.is_leased or was_sent_earlier) and (publish.kept_lane or may_lose_lane)):
             yield f"published without a lease: {label} at {at:.1f} s"
         is_repeat = label in confirmed_at and label not in journal.resent
         if is_repeat and not _may_be_forgotten(journal, confirmed_at[label], at):
@@ -328,7 +331,7 @@ class _TickRules:
         if missed == "skip":
             return tick + MISSED_AFTER
         # After a skip, the latest tick runs even if its own successor is due.
-        if missed == "all" or self._follows_skip(tick) or self._is_paused(following):
+        if missed == "all" or self._follows_skip(tick) or self._is_dropped_by_pause(following):
             return math.inf
         return max(tick + MISSED_AFTER, following)
 
@@ -361,6 +364,12 @@ class _TickRules:
     def _follows_skip(self, tick):
         earlier = [other for other in self._journal.stored_ticks if other < tick]
         return any(not self._runs[other] for other in earlier[-3:])
+
+    def _is_dropped_by_pause(self, tick):
+        """A pause also drops a tick that was due before it, and waited for an unfinished one."""
+        skips = [at for first, last, _, at in self._journal.skips if first <= tick <= last]
+        is_stored = tick in self._journal.stored_ticks
+        return self._is_paused(tick) or (not is_stored and any(map(self._is_paused, skips)))
 
     def _is_paused(self, at):
         return any(began <= at <= ended for began, ended in self._journal.task_pauses)

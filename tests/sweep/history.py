@@ -15,7 +15,7 @@ from tests.sweep.limits import with_broker_limits
 from tests.sweep.long_calls import with_long_calls
 from tests.sweep.plan import TASKS, ConsumerPlan, Plan, Step, TaskPlan, Trigger
 from tests.sweep.races import choose_races
-from tests.sweep.stuck_ticks import with_stuck_ticks
+from tests.sweep.stuck_ticks import with_paused_retry, with_stuck_ticks
 
 CONSUMER_OPTIONS = {
     "mode": ("direct", "store-first", "broker"),
@@ -152,8 +152,10 @@ def generate(seed):
     steps.sort(key=lambda step: step.at)
     shift = max(-steps[0].at, 0)
     steps = [step._replace(at=round(step.at + shift, 2)) for step in steps]
-    steps += choose_races(random.Random(f"races {seed}"), plan)
     plan, steps = with_stuck_ticks(random.Random(f"stuck ticks {seed}"), plan, steps)
+    steps = with_paused_retry(random.Random(f"paused retries {seed}"), plan, steps)
+    # Later parts only from here on: all ticks are due in the first part.
+    steps += choose_races(random.Random(f"races {seed}"), plan)
     plan, steps = with_long_calls(random.Random(f"long calls {seed}"), plan, steps)
     plan = with_foreign_producers(random.Random(f"foreign {seed}"), plan)
     steps = with_debounces(random.Random(f"debounces {seed}"), plan, steps)

@@ -81,7 +81,7 @@ BUGS = {
         "reason = _NOT_ALL_NEW",
         "return Result.DONE",
         "lost",
-        seed=20,
+        seed=25,
     ),
     "batch-reorders-a-key-across-handlers": Bug(
         "consumer/attempts/batches.py",
@@ -144,7 +144,7 @@ BUGS = {
         seed=33,
     ),
     "duplicate-is-called": Bug(
-        "consumer/attempts/calls.py", "return checked", "pass", "called after its commit", seed=27
+        "consumer/attempts/calls.py", "return checked", "pass", "called after its commit", seed=48
     ),
     "lookup-misses-a-duplicate": Bug(
         "consumer/attempts/calls.py",
@@ -192,7 +192,7 @@ BUGS = {
         "if not (handover and await transaction.joined.run(store.still_handed_over(handover))):",
         "if not handover:",
         "committed without its lane",
-        seed=30,
+        seed=46,
     ),
     "long-call-keeps-its-lane": Bug(
         "consumer/stored/handovers.py",
@@ -343,7 +343,7 @@ BUGS = {
         "run_batch(recovered, work,",
         "run_batch({}, work,",
         "stuck",
-        seed=20,
+        seed=70,
     ),
     "suspects-take-no-turns": Bug(
         "consumer/attempts/crash_loops.py",
@@ -391,7 +391,7 @@ BUGS = {
         "if entry.attempts or has_started or is_replayed(entry.message):",
         "if False:",
         "wrong skip",
-        seed=159,
+        seed=36,
     ),
     # Failovers
     "memory-survives-a-failover": Bug(
@@ -657,7 +657,7 @@ BUGS = {
         "self._unsettled.append(_Unsettled(batch, rest))",
         "pass",
         "published again",
-        seed=83,
+        seed=40,
     ),
     "second-settle-undoes-a-replay": Bug(
         "relay/route_worker.py",
@@ -669,9 +669,7 @@ BUGS = {
     "relay-ignores-a-pause": Bug(
         "relay/leases.py", "or self.is_paused(route):", "or False:", "published in a pause", seed=4
     ),
-    "busy-lane-is-handed-over": Bug(
-        "relay/leases.py", "busy=busy,", "busy=(),", "called again", seed=10
-    ),
+    "busy-lane-is-handed-over": Bug("relay/leases.py", "busy=busy,", "busy=(),", "overlap", seed=4),
     "busy-lane-is-given-up-at-a-stop": Bug(
         "relay/leases.py",
         "values() if lane not in self._busy)",
@@ -766,7 +764,7 @@ BUGS = {
         "if outcome is Result.DONE and has_run and not row.is_forgotten:",
         "if True:",
         "edit not seen",
-        seed=41,
+        seed=6,
     ),
     "claim-survives-a-rollback": Bug(
         "stores/memory/changes.py",

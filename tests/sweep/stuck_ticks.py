@@ -26,3 +26,13 @@ def with_stuck_ticks(rng, plan, steps):
         )
         added.append(rng.choice(choices))
     return plan, steps + added
+
+
+def with_paused_retry(rng, plan, steps):
+    """Perhaps pause the task between a failed tick and its retry, before any fault excuses it."""
+    tasks = plan.tasks
+    if tasks is None or not tasks.ticks or tasks.tick_behaviour != "fails" or rng.random() < 0.7:
+        return steps
+    at = tasks.ticks[1] + tasks.tick_seconds + 0.103
+    later = [step._replace(at=step.at + at + 3) for step in steps]
+    return [Step(at, "pause_task", {"seconds": 3}), *later]

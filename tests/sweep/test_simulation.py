@@ -115,6 +115,8 @@ def test_each_tick_takes_effect_once_through_kills_and_daylight_saving(run):
         pytest.param(10168, id="a repair continues the count of attempts"),
         pytest.param(10277, id="a failover loses a part of the first backlog"),
         pytest.param(10536, id="a failover loses the record of a new consumer"),
+        pytest.param(372, id="a pause drops the successor of a stored tick"),
+        pytest.param(109, id="a failover ends a lease during a slow publish"),
     ],
 )
 def test_seeds_that_have_failed(run, seed):
