@@ -290,8 +290,21 @@ class Harness:
             if state != seen:
                 seen, moved_at = state, time.monotonic()
             if began > min(deadline, moved_at + STALL_TIMEOUT):
-                raise WaitTimeout(f"the backlog drains ({left} left)")
+                raise WaitTimeout(f"the backlog drains ({left} left{self._pauses()})")
             await asyncio.sleep(max(_POLL_INTERVAL, (time.monotonic() - began) * 2))
+
+    def _pauses(self) -> str:
+        """Name the consumers whose last pause has not ended, with its reason."""
+        text = ""
+        for process in self.with_role("consumer"):
+            for kind in ("Operator", "Consumer"):
+                events = (f"{kind}Paused", f"{kind}Resumed")
+                last = next((r for r in reversed(process.logged()) if r["event"] in events), {})
+                if reason := last.get("event") == events[0] and last.get(
+                    "error", last.get("reason")
+                ):
+                    text += f"; {process.name} is paused: {reason}"
+        return text
 
     async def restore(self, *, relays: int = 1, consumers: int = 1) -> None:
         """Remove all faults, stop the order services, and start missing relays and consumers."""

@@ -56,7 +56,7 @@ async def switchover(harness: Harness) -> None:
     )
     await run_shielded(partial(mysql_outages.replicate, first, second))
     harness.switch_database(_both_hosts(first, second))
-    services = await open_shop(harness)
+    services = await open_shop(harness, per_second=3)  # the replica repeats every write
     for primary, replica in ((first, second), (second, first)):
         reports = OutageReports(harness, DATABASE_OUTAGE, "relay", "orders")
         await run_shielded(partial(mysql_outages.set_read_only, primary, on=True))

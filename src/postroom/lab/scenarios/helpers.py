@@ -36,6 +36,8 @@ async def open_shop(
     harness.start_consumers()
     services = [harness.start("orders", per_second=per_second, orders=orders) for _ in range(3)]
     await harness.wait_for_effects(10)
+    for consumer in harness.with_role("consumer"):  # or a fault would meet its start
+        await wait_for_event(harness, consumer, "Committed", 0, seconds=30)
     return services
 
 
