@@ -83,7 +83,7 @@ async def test_a_webhook_of_an_earlier_release_stays_a_duplicate(billing, caplog
 @pytest.mark.parametrize("server", SERVERS[:1])
 @pytest.mark.parametrize("inbox_grants", ["select", "select, insert"])
 @pytest.mark.parametrize("suppressed", [(), (psycopg.Error,)])
-async def test_a_role_that_may_not_change_the_inbox_stores_by_id(
+async def test_a_role_that_may_not_change_the_inbox_refuses_a_taken_id(
     server, inbox_grants, suppressed, caplog
 ):
     role = f"receiver_{uuid4().hex}"
@@ -106,13 +106,14 @@ async def test_a_role_that_may_not_change_the_inbox_stores_by_id(
             f"grant {inbox_grants} on postroom_inbox to {role}"
         )
         try:
-            for body in BODIES[:2]:
-                await post(receiver, body)
+            await post(receiver, BODIES[0])
+            reply = await receiver.receive_async(github(BODIES[1]), BODIES[1].encode())
         finally:
             database.query(f"drop owned by {role}; drop role {role}")
 
         assert await stored(database) == BODIES[:1]
-    assert "by its id alone; grant the receiver's database role SELECT, INSERT" in caplog.text
+    assert reply.status == 503
+    assert "cannot be compared; grant the receiver's database role SELECT, INSERT" in caplog.text
 
 
 async def test_a_unique_id_is_a_duplicate_whatever_its_body(make_app):

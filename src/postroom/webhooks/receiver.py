@@ -24,7 +24,7 @@ from postroom.message import Message
 from postroom.store import Addressed, Kept, consumer_of, inbox_route
 from postroom.webhooks import views
 from postroom.webhooks.errors import WebhookRefused
-from postroom.webhooks.shared_ids import Deduplication, keep_each_body, warn_of_missing_grant
+from postroom.webhooks.shared_ids import NOT_COMPARED, Deduplication, keep_each_body
 from postroom.webhooks.signatures import Verifier
 from postroom.webhooks.views import Reply
 
@@ -51,7 +51,7 @@ class WebhookReceiver:
     - 401: the signature is wrong.
     - 413: the body exceeds `max_body_bytes`, which is 1 MiB by default, and 25 MiB for GitHub.
     - 500: a middleware has used up the body, or the body did not arrive in full.
-    - 503: the database has failed.
+    - 503: the database has failed, or its role lacks a grant.
     """
 
     def __init__(
@@ -143,10 +143,10 @@ class WebhookReceiver:
             added, reason = await keep(), SUPPRESSED
             # If `begin` may hide a failed commit, only a duplicate proves that the row is there.
             is_doubtful = added and must_confirm
-            if added is not None and (not is_doubtful or await keep() == 0):
-                if deduplication.is_denied:
-                    warn_of_missing_grant(consumer, message, is_duplicate=not added)
-                elif not added:
+            if added == 0 and deduplication.is_denied:
+                reason = NOT_COMPARED
+            elif added is not None and (not is_doubtful or await keep() == 0):
+                if not added:
                     _log.info("webhook %s for %s is a duplicate", message.id, consumer.name)
                 return _ACCEPTED
         except Exception as error:  # noqa: BLE001 - the sender retries after any error

@@ -8,7 +8,7 @@ from collections.abc import Awaitable, Callable
 from dataclasses import dataclass, replace
 from hashlib import sha256
 
-from postroom._internal.logs import get_logger, warn_once
+from postroom._internal.logs import get_logger
 from postroom.consumer import Consumer
 from postroom.message import Message
 from postroom.store.reserved_ids import webhook_ids
@@ -17,7 +17,10 @@ from postroom.store.statement import Statement
 _log = get_logger(__name__)
 _KEPT_ID_CHARACTERS = 50
 """With the digest, this fits the 255 bytes of an id in any script."""
-_GRANT = "grant the receiver's database role SELECT, INSERT and DELETE on the inbox table"
+NOT_COMPARED = (
+    "its id is taken, and the bodies cannot be compared; grant the receiver's database role "
+    "SELECT, INSERT and DELETE on the inbox table, and have the webhook sent again"
+)
 
 
 @dataclass(slots=True)
@@ -77,16 +80,6 @@ async def keep_each_body(
             consumer.name,
         )
     return added
-
-
-def warn_of_missing_grant(consumer: Consumer, message: Message, *, is_duplicate: bool) -> None:
-    """Warn once, and of each webhook that was dropped although its body may be new."""
-    if is_duplicate:
-        problem = "webhook %s for %s counts as a duplicate by its id alone; %s"
-        _log.warning(problem, message.id, consumer.name, _GRANT)
-    else:
-        problem = "webhooks that share an id count as duplicates, whatever their bodies"
-        warn_once(f"consumer {consumer.name}", problem, _GRANT)
 
 
 def _digest(content: bytes) -> str:
