@@ -343,14 +343,16 @@ def payments_outage(month):
 
 
 def purged_queue(month):
-    """Someone purges the queue of a paused consumer; its messages outlast their retention."""
+    """A paused consumer's queue is purged, and it is resumed by force; no prune takes the copies."""
     deployment = month.deployment
     also = ("OperatorPaused", "ConsumerBehind")
     with month.incident("purged queue", ["billing:MessagesLost"], also=also) as await_alerts:
         assert deployment.run("billing-worker", "postroom", "pause", "receipts").returncode == 0
         month.sleep(10)
         deployment.broker.api("DELETE", "/queues/%2F/postroom.receipts/contents")
-        assert deployment.run("billing-worker", "postroom", "resume", "receipts").returncode == 0
+        resume = ("billing-worker", "postroom", "resume", "receipts")
+        assert "has lost at least" in deployment.run(*resume).stdout
+        assert deployment.run(*resume, "--force").returncode == 0
         await_alerts()
         month.sleep(SENT_RETENTION + PRUNE_INTERVAL)
         change_billing(deployment, "reconcile", "--from", "receipts", "--repair")
