@@ -343,7 +343,7 @@ def payments_outage(month):
 
 
 def purged_queue(month):
-    """A paused consumer's queue is purged, and it is resumed by force; no prune takes the copies."""
+    """A paused consumer's queue is purged, and its resume forced; no prune takes the copies."""
     deployment = month.deployment
     also = ("OperatorPaused", "ConsumerBehind")
     with month.incident("purged queue", ["billing:MessagesLost"], also=also) as await_alerts:
