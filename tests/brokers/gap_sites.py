@@ -25,6 +25,7 @@ from postroom import Consumer, Message, Postroom, Source, events, ids
 from postroom.brokers.kafka import KafkaBroker
 from postroom.brokers.nats import NatsBroker
 from postroom.brokers.redis import RedisBroker
+from postroom.cli.topology_checks import adopt_group
 from postroom.consumer.derived import introduce_consumer
 from postroom.observe import metrics
 from postroom.operations import Operations
@@ -247,6 +248,7 @@ class Kafka(Site):
         with self.observer() as client:
             offsets = [TopicPartition(self.topic, 0, offset, metadata)]
             await asyncio.to_thread(client.commit, offsets=offsets, asynchronous=False)
+        await adopt_group(self.store, "billing")  # or the worker would refuse a group in use
 
     async def passed(self):
         """Wait until the group's offset is at the end."""

@@ -12,10 +12,10 @@ PROGRAMS = LAST_RELEASE / "programs"
 
 @pytest.mark.soak_except("tutorial", "django", "tasks")
 @pytest.mark.parametrize("copy", sorted(PROGRAMS.iterdir()), ids=lambda path: path.stem)
-@pytest.mark.one_case
 def test_a_program_prints_what_its_page_shows(copy, tmp_path):
     # As the page says for Django 6, which has what the package django-tasks provided.
     text = copy.read_text("utf-8").replace('    "django_tasks",', "")
+    text = text.replace("upgrade_tables(version=9)", "upgrade_tables(version=10)")  # see Upgrading
     copy = tmp_path / copy.name
     copy.write_text(text.replace("from django_tasks ", "from django.tasks "), "utf-8")
 

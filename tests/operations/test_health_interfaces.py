@@ -110,7 +110,7 @@ RULES = {
     "unserved": ("degraded", "no relay serves route old", "relays{route=old}", False),
     "paused_route": ("degraded", "route default: paused", "route_paused{route=default}", True),
     "killed_relay": ("degraded", "no heartbeat", "relays{route=default}", False),
-    "blocked": ("degraded", "1 blocked key", "held_keys{route=parcels}", True),
+    "blocked": ("degraded", "is blocked by the dead letter", "held_keys{route=parcels}", True),
     "sent": ("degraded", "no subscriber", "broker_up{broker=default}", True),
     "queued": (
         "degraded",
@@ -159,12 +159,7 @@ PROBLEMS = {
     "unserved": {"no_relay", "no_relay,route=old", "message_too_old,route=old"},
     "paused_route": {"route_paused,route=default"},
     "killed_relay": {"no_relay"},
-    "blocked": {
-        "dead_letters",
-        "dead_letters,route=parcels",
-        "no_relay",
-        "message_too_old,route=parcels",
-    },
+    "blocked": {"dead_letters,route=parcels", "no_relay", "message_too_old,route=parcels"},
     "sent": {"no_subscription"},
     "queued": {"no_worker,consumer=billing"},
     "dead_letter": {"dead_letters,consumer=billing"},

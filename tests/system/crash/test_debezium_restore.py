@@ -39,6 +39,7 @@ def copy_while_stopped(server, source, target, how):
 
 @pytest.mark.parametrize("broker", SERVERS)
 @pytest.mark.parametrize("case", [*FOUND_BY_POSITION, *FOUND_IN_KAFKA])
+@pytest.mark.one_case
 async def test_a_skipped_message_is_reported_and_published_after_the_repair(  # noqa: C901, PLR0915
     broker, tmp_path, case
 ):
