@@ -12,9 +12,9 @@ outage, the order rate, and Postroom's leases, timeouts and backoffs are not.
 A server stays down until its alert has fired; `PostroomConsumerPaused` and the latency alerts may
 fire meanwhile. A process does not restart or reconnect ten times as fast, so it may fire
 `PostroomProcessDown`, `PostroomNoWorker` or `PostroomNoRelay` for under a minute. As shipped, they
-wait at least that long. The deploys of the move and the retirement follow others within 90 seconds,
-so they may fire `PostroomWorkerRestarts`. Busy cores can exceed the shortened timeout of a scrape,
-so `PostroomProcessDown` may be pending for that target even in the calm.
+wait at least that long. The deploys after the upgrade follow others within 90 seconds, so they
+may fire `PostroomWorkerRestarts`. Busy cores can exceed the shortened timeout of a scrape, so
+`PostroomProcessDown` may be pending for that target even in the calm.
 """
 
 import re

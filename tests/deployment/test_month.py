@@ -265,7 +265,7 @@ def poison_message(month):
     """An order from a new country dies, and is replayed after a deploy of the country's rate."""
     deployment = month.deployment
     with month.incident(
-        "poison message", ["billing:DeadLetters"], also=RESTART_ALERTS
+        "poison message", ["billing:DeadLetters"], also=FREQUENT_DEPLOYS
     ) as await_alerts:
         month.customers.next_country["customer-0"] = "NL"
         await_alerts()
